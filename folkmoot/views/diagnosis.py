@@ -24,6 +24,11 @@ from folkmoot.views.timeout_rule import needed_timeouts
 from folkmoot.views.units import size
 
 CLOCK_OFFSET_MAX_S = 2.0
+_REPLAY_ADVICE = (
+    "A machine has changed or is not deterministic; the server's log has details. If the "
+    "difference is harmless, such as a new field, this warning ends with the next compaction. "
+    "Otherwise go back to the previous code now."
+)
 _FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
 
 
@@ -74,6 +79,10 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
         yield 0, Finding(state, "health", text, advice)
     if not problems_of(view, MEASURES):
         yield 0, Finding(State.OK, "health", "members, disks and certificates are healthy")
+    for member in view.members:
+        for changed in member.reported["replay_differences"]:
+            text = f"replaying the log changed {changed['name']!r} (by entry {changed['index']})"
+            yield member.node_id, Finding(State.WARNING, "replay", text, _REPLAY_ADVICE)
     if view.data_in_words:
         yield 0, Finding(State.OK, "data", view.data_in_words)
     if view.upgrade_in_words:
@@ -105,7 +114,7 @@ def of_timeouts(view: ClusterView, session_timeout_s: float | None) -> Finding:
     round_trip_ms = max((one.round_trip_ms or 0 for one in voters), default=0)
     sync_ms = max((one.sync_ms or 0 for one in voters), default=0)
     default_s = RaftConfig().election_timeout_s
-    settings_s = [(one.status or {}).get("election_timeout_s", default_s) for one in voters]
+    settings_s = [one.reported["election_timeout_s"] for one in voters]
     election_s = min(settings_s, default=default_s)
     needed = needed_timeouts(round_trip_ms / 1000, sync_ms / 1000, election_s)
     steps = []

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.host import majority_capacity
+from folkmoot.core.diagnostics.status import MemberEntry, Status, StorageStatus, UpgradeStatus
 from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.types import STALL_S
+from folkmoot.views.status_defaults import (
+    NO_ENTRY,
+    NO_STATUS,
+    NO_STORAGE,
+    complete_entry,
+    complete_status,
+)
 from folkmoot.views.units import size
 
 LAG_MAX = 1000
@@ -33,7 +40,7 @@ class MemberView:
     priority: int
     """Leadership goes to the highest one."""
     zone: str
-    status: Mapping[str, Any] | None
+    status: Status | None = attrs.field(converter=attrs.converters.optional(complete_status))
     """Its own answer; None when it is down."""
     trouble: str = ""
     """Why there is no answer."""
@@ -44,12 +51,17 @@ class MemberView:
 
     reached_at: tuple[str, ...] = ()
     """Where it has answered: through a tunnel, say, that is not its own address."""
-    seen_by_leader: Mapping[str, Any] = attrs.field(factory=dict)
-    """Its entry in the leader's member list. Empty without a leader."""
+    seen_by_leader: MemberEntry = attrs.field(default=NO_ENTRY, converter=complete_entry)
+    """Its entry in the leader's member list. Holds only defaults without a leader."""
     awaits_leader: bool = False
     """Whether it runs, but has not shown that it follows the current leader: see `_follows`."""
     dead_links: Mapping[int, str] = attrs.field(factory=dict)
     """The running members to which its link does not work, each with the cause."""
+
+    @property
+    def reported(self) -> Status:
+        """The member's status, or the default values if it is down."""
+        return self.status or NO_STATUS
 
     @property
     def address_from_here(self) -> str:
@@ -60,32 +72,33 @@ class MemberView:
     @property
     def cluster_id(self) -> str:
         """The cluster that it has said it is of, in hex; empty if it has not."""
-        return str((self.status or {}).get("cluster_id", ""))
+        return self.reported["cluster_id"]
 
     @property
     def snapshot(self) -> dict[str, object] | None:
         """How far the snapshot is that it gets, if it gets one."""
-        own = self.status.get("receiving") if self.status else None
+        own = self.reported["receiving"]
         return snapshot_of(own, self.sent, is_up=self.status is not None)
 
     @property
-    def storage(self) -> Mapping[str, Any]:
-        """What it says of its disk; empty when it is down."""
-        return self.status.get("storage", {}) if self.status else {}
+    def storage(self) -> StorageStatus:
+        """The member's disk and memory, or the default values if it is down."""
+        return self.reported["storage"]
 
     @property
     def shortage(self) -> str | None:
         """ "disk full", or "disk low" or "memory low" where less is free than the reserve."""
-        if self.storage.get("full"):
+        if self.storage["full"]:
             return "disk full"
-        if self.storage.get("low"):
+        if self.storage["low"]:
             return "disk low"
-        return "memory low" if self.storage.get("memory_low") else None
+        return "memory low" if self.storage["memory_low"] else None
 
     @property
     def stalled_s(self) -> float:
         """How long it has made no durable progress, by its own account or the leader's."""
-        return max(self._since_start("stalled_s"), float(self.storage.get("stalled_s", 0)))
+        own_s = float(self.storage["stalled_s"] or 0)
+        return max(self._since_start(self.seen_by_leader["stalled_s"]), own_s)
 
     @property
     def is_stalled(self) -> bool:
@@ -95,12 +108,12 @@ class MemberView:
     @property
     def is_cut_off(self) -> bool:
         """Whether the leader has not heard from it for SILENCE_MAX_S."""
-        return self._since_start("last_contact_s") > SILENCE_MAX_S
+        return self._since_start(self.seen_by_leader["last_contact_s"]) > SILENCE_MAX_S
 
     @property
     def is_blocked(self) -> bool:
         """Whether its disk or its network keeps it from storing entries."""
-        return bool(self.is_stalled or self.is_cut_off or self.storage.get("full"))
+        return bool(self.is_stalled or self.is_cut_off or self.storage["full"])
 
     @property
     def is_behind(self) -> bool:
@@ -112,21 +125,20 @@ class MemberView:
         """Whether it responds and stores the leader's entries, so that a quorum can rely on it."""
         return self.status is not None and not self.is_blocked and not self.awaits_leader
 
-    def _since_start(self, field: str) -> float:
+    def _since_start(self, duration_s: float | None) -> float:
         """Return a duration that the leader reports, without the time before a restart."""
-        uptime_s = (self.status or {}).get("uptime_s", math.inf)
-        return float(min(self.seen_by_leader.get(field) or 0, uptime_s))
+        return float(min(duration_s or 0, self.reported["uptime_s"]))
 
     @property
     def sync_ms(self) -> float | None:
         """The usual duration of its syncs. Earlier releases report only an average."""
-        found: float | None = self.storage.get("sync_ms", self.storage.get("sync_ewma_ms"))
-        return found
+        median_ms = self.storage["sync_ms"]
+        return self.storage["sync_ewma_ms"] if median_ms is None else median_ms
 
     @property
     def round_trip_ms(self) -> float | None:
         """The round-trip time from the leader to it, if known."""
-        return self.seen_by_leader.get("round_trip_ms")
+        return self.seen_by_leader["round_trip_ms"]
 
     @property
     def _blockage(self) -> str | None:
@@ -143,7 +155,7 @@ class MemberView:
     @property
     def is_drained(self) -> bool:
         """Whether an operator wants it to serve no clients."""
-        return bool(self.status and self.status.get("drained"))
+        return self.reported["drained"]
 
     @property
     def part(self) -> str:
@@ -177,7 +189,7 @@ class MemberView:
 
     def row(self) -> dict[str, Any]:
         """The stable shape of one member in tables and JSON."""
-        status = self.status or {}
+        status = self.status
         return {
             "node_id": self.node_id,
             "role": self.role,
@@ -187,22 +199,22 @@ class MemberView:
             "joining": self.will_vote,
             "priority": self.priority,
             "zone": self.zone,
-            "term": status.get("term"),
-            "commit_index": status.get("commit_index"),
-            "applied_index": status.get("applied_index"),
-            "last_index": status.get("last_index"),
+            "term": status and status["term"],
+            "commit_index": status and status["commit_index"],
+            "applied_index": status and status["applied_index"],
+            "last_index": status and status["last_index"],
             "lag": self.lag,
             "clients": status["connections"] - 1
             if status
             else None,  # one of them is this question
-            "clients_max": status.get("connections_max"),
-            "uptime_s": status.get("uptime_s"),
-            "version": status.get("version"),
-            "free_bytes": self.storage.get("free_bytes"),
-            "disk_low": bool(self.storage.get("low")),
-            "disk_full": bool(self.storage.get("full")),
-            "memory_low": bool(self.storage.get("memory_low")),
-            "drained": bool(status.get("drained")),
+            "clients_max": status and status["connections_max"],
+            "uptime_s": status and status["uptime_s"],
+            "version": status and status["version"],
+            "free_bytes": self.storage["free_bytes"],
+            "disk_low": bool(self.storage["low"]),
+            "disk_full": bool(self.storage["full"]),
+            "memory_low": bool(self.storage["memory_low"]),
+            "drained": self.is_drained,
             "stalled_s": self.stalled_s,
             "sync_ms": self.sync_ms,
             "round_trip_ms": self.round_trip_ms,
@@ -225,12 +237,12 @@ class ClusterView:
     """The member that leads in the highest term that a member knows."""
 
     @property
-    def best(self) -> Mapping[str, Any]:
-        """The best-informed member's answer; empty when no member answered."""
+    def best(self) -> Status:
+        """The best-informed member's status, or the default values if no member answered."""
         if self.leader is not None and self.leader.status is not None:
             return self.leader.status
         answers = [member.status for member in self.members if member.status is not None]
-        return max(answers, key=newness, default={})
+        return max(answers, key=newness, default=NO_STATUS)
 
     def member(self, node_id: int) -> MemberView:
         """Return one of them. Raises UsageError."""
@@ -254,21 +266,20 @@ class ClusterView:
     @property
     def shortage(self) -> str | None:
         """ "disk low" or "memory low" while the leader refuses new data."""
-        storage = self.leader.storage if self.leader else {}
-        if storage.get("low") or storage.get("cluster_shortage") == "disk":
+        storage = self.leader.storage if self.leader else NO_STORAGE
+        if storage["low"] or storage["cluster_shortage"] == "disk":
             return "disk low"
-        return "memory low" if storage.get("memory_low") else None
+        return "memory low" if storage["memory_low"] else None
 
     @property
     def data_bytes(self) -> int | None:
         """How much data the cluster holds; None for servers before 0.5.0."""
-        found: int | None = self.best.get("storage", {}).get("data_bytes")
-        return found
+        return self.best["storage"]["data_bytes"]
 
     @property
     def data_capacity_bytes(self) -> int | None:
         """How much data a majority of the voters can hold; None if too few have answered."""
-        found = [one.storage.get("data_capacity_bytes") for one in self.members if one.voter]
+        found = [one.storage["data_capacity_bytes"] for one in self.members if one.voter]
         return majority_capacity([one for one in found if one is not None], len(found))
 
     @property
@@ -278,10 +289,10 @@ class ClusterView:
         return "" if capacity == "-" else f"{size(self.data_bytes)} of {capacity} used"
 
     @property
-    def upgrade(self) -> Mapping[str, Any] | None:
+    def upgrade(self) -> UpgradeStatus | None:
         """The best-informed report on the upgrade; None if all servers are older than 0.6.0."""
-        answers = [self.best, *(one.status or {} for one in self.members)]
-        return next((one["upgrade"] for one in answers if "upgrade" in one), None)
+        answers = [self.best, *(one.reported for one in self.members)]
+        return next((one["upgrade"] for one in answers if one["upgrade"]["oldest_release"]), None)
 
     @property
     def upgrade_in_words(self) -> str:
@@ -332,22 +343,22 @@ class ClusterView:
 
     def as_data(self) -> dict[str, Any]:
         """The stable shape in JSON."""
-        best = self.best
+        best = self.best if self.up else None
         return {
-            "cluster": best.get("cluster"),
-            "cluster_id": best.get("cluster_id"),
+            "cluster": best and best["cluster"],
+            "cluster_id": best and best["cluster_id"],
             "health": self.health,
             "leader": self.leader.node_id if self.leader else None,
-            "term": best.get("term"),
-            "epoch": best.get("epoch"),
-            "commit_index": best.get("commit_index"),
-            "sessions": best.get("sessions"),
-            "leases": best.get("leases"),
-            "resources": best.get("resources"),
+            "term": best and best["term"],
+            "epoch": best and best["epoch"],
+            "commit_index": best and best["commit_index"],
+            "sessions": best and best["sessions"],
+            "leases": best and best["leases"],
+            "resources": best and best["resources"],
             "data_bytes": self.data_bytes,
             "data_capacity_bytes": self.data_capacity_bytes,
             "members": [member.row() for member in self.members],
-            "configuration": best.get("configuration"),
+            "configuration": best and best["configuration"],
             "upgrade": self.upgrade,
         }
 
@@ -362,7 +373,12 @@ def merge(
     answers: Sequence[tuple[str, Mapping[str, Any] | FolkmootError]],
 ) -> ClusterView:
     """Put the answers of one cluster's members together. Pure."""
-    found = {address: status for address, status in answers if isinstance(status, Mapping)}
+    found = {
+        address: complete_status(cast("Status", status))
+        for address, status in answers
+        if isinstance(status, Mapping)
+    }
+    entries = [complete_entry(cast("MemberEntry", one)) for one in members]
     statuses = {status["node_id"]: status for status in found.values()}
     troubles = {
         address: str(error).removeprefix(address).lstrip(": ")
@@ -375,7 +391,7 @@ def merge(
     seen = {one["node_id"]: one for one in leading["members"]} if leading else {}
     waiting = {i for i in statuses if leading and not _follows(statuses[i], leading, seen.get(i))}
     # One that has just moved knows that before the others do.
-    where = {one["node_id"]: one for one in members}
+    where = {one["node_id"]: one for one in entries}
     where |= {i: one for i in statuses for one in statuses[i]["members"] if one["node_id"] == i}
     views = tuple(
         MemberView(
@@ -383,33 +399,31 @@ def merge(
             client_address=where[member["node_id"]]["client_address"],
             peer_address=where[member["node_id"]]["peer_address"],
             voter=member["voter"],
-            will_vote=bool(member.get("will_vote")),
-            priority=int(member.get("priority", 1)),
-            zone=str(member.get("zone", "")),
+            will_vote=member["will_vote"],
+            priority=member["priority"],
+            zone=member["zone"],
             status=statuses.get(member["node_id"]),
             trouble=""
             if member["node_id"] in statuses
             else troubles.get(member["client_address"], "another server answers at its address"),
             lag=lags.get(member["node_id"]),
-            sent=seen.get(member["node_id"], {}).get("snapshot"),
-            seen_by_leader=seen.get(member["node_id"], {}),
+            sent=seen.get(member["node_id"], NO_ENTRY)["snapshot"],
+            seen_by_leader=seen.get(member["node_id"], NO_ENTRY),
             awaits_leader=member["node_id"] in waiting,
             dead_links={
                 link["node_id"]: link["cause"]
-                for link in statuses.get(member["node_id"], {}).get("dead_links", ())
+                for link in statuses.get(member["node_id"], NO_STATUS)["dead_links"]
                 if link["node_id"] in statuses
             },
             reached_at=tuple(at for at in found if found[at]["node_id"] == member["node_id"]),
         )
-        for member in members
+        for member in entries
     )
     leader = next((view for view in views if leading and view.node_id == leading["node_id"]), None)
     return ClusterView(views, leader)
 
 
-def _follows(
-    status: Mapping[str, Any], leading: Mapping[str, Any], seen: Mapping[str, Any] | None
-) -> bool:
+def _follows(status: Status, leading: Status, seen: MemberEntry | None) -> bool:
     """Whether a member follows the leader, and has acknowledged an append since it started.
 
     `seen` is its entry in the leader's member list.
@@ -420,18 +434,16 @@ def _follows(
         return False
     # Until a follower's first reply, the leader reports its own election as the last contact.
     has_replied = seen["match_index"] or seen["state"] in ("pipeline", "snapshot")
-    return bool(has_replied and seen["last_contact_s"] <= status["uptime_s"])
+    return bool(has_replied and (seen["last_contact_s"] or 0) <= status["uptime_s"])
 
 
-def _lags(
-    leading: Mapping[str, Any], statuses: Mapping[int, Mapping[str, object]]
-) -> dict[int, int]:
+def _lags(leading: Status, statuses: Mapping[int, Status]) -> dict[int, int]:
     """Entries that members have not applied yet, or, of one that does not answer, have not got.
 
     Of one that a new leader has not heard of it is unknown: then it has none here.
     """
-    reached = {node_id: status["applied_index"] for node_id, status in statuses.items()}
-    reached = {one["node_id"]: one["match_index"] for one in leading["members"]} | reached
+    applied = {node_id: status["applied_index"] for node_id, status in statuses.items()}
+    reached = {one["node_id"]: one["match_index"] for one in leading["members"]} | applied
     return {
         node_id: max(0, leading["commit_index"] - index)
         for node_id, index in reached.items()

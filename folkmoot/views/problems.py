@@ -12,7 +12,6 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
-from folkmoot.core.config import RaftConfig
 from folkmoot.core.diagnostics.rescue_advice import index_in, rescue_command
 from folkmoot.core.types import STALL_S
 from folkmoot.views.members import ClusterView, MemberView
@@ -142,7 +141,7 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
     """Yield the problems that are no matter of a limit."""
     up = [one for one in view.members if one.status]
     if view.leader is None:
-        said = view.best.get("leader")
+        said = view.best["leader"]
         text = f"the leader, member {said}, does not answer" if said else "no leader"
         advice = "Start a majority of the voters, and let them reach each other."
         if view.has_majority:
@@ -159,7 +158,7 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         yield State.CRITICAL, text, "Check whether they are down or paused, then check their disks."
     for one in up:
         if one.shortage:
-            is_cause = view.shortage == "disk low" and one.storage.get("low")
+            is_cause = view.shortage == "disk low" and one.storage["low"]
             state = State.CRITICAL if one is view.leader or is_cause else State.WARNING
             advice = "Delete data, or add capacity."
             if state is State.CRITICAL:
@@ -171,21 +170,21 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice
         yield from _network_faults(view, one)
-        if (one.status or {}).get("certificate_reload_failed"):
+        if one.reported["certificate_reload_failed"]:
             text = f"member {one.node_id} cannot load its new certificate files"
             advice = "Its log has the reason. Copy all three files again before it restarts."
             yield State.WARNING, text, advice
-    if broken := view.best.get("broken"):
+    if broken := view.best["broken"]:
         yield State.WARNING, f"broken resources: {broken}", _advice_for_broken(view)
     yield from _differences(up)
 
 
 def _advice_for_broken(view: ClusterView) -> str:
     advice = "`folkmoot ls` shows the broken resources and their errors."
-    keeper = next((one for one in view.members if one.storage.get("rescue_bytes")), None)
+    keeper = next((one for one in view.members if one.storage["rescue_bytes"]), None)
     if keeper is not None:
-        directory = shlex.quote(keeper.storage.get("directory", "DIR"))
-        for one in view.best.get("broken_resources", ()):
+        directory = shlex.quote(keeper.storage["directory"] or "DIR")
+        for one in view.best["broken_resources"]:
             if (index := index_in(one["why"])) is not None:
                 advice += (
                     f" Before you delete {one['name']!r}, save its state on member "
@@ -210,7 +209,7 @@ def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
     """Yield each resource that is not the same on all members, with who differs from the most."""
     found: dict[str, dict[int, set[int]]] = {}
     for member in up:
-        for one in (member.status or {}).get("differing_resources", ()):
+        for one in member.reported["differing_resources"]:
             pairs = found.setdefault(one["name"], {})
             for other in one["members"]:  # it may be down, or lack the resource
                 pairs.setdefault(other, set()).add(member.node_id)
@@ -230,8 +229,11 @@ def _is_cut_off(member: MemberView) -> bool:
 def readings_of(view: ClusterView) -> Iterator[Reading]:
     """Yield the value of each measure."""
     yield Reading("down", 0, len(view.members) - view.up)
-    for name in "elections", "sessions_lost":
-        counts = [one.status.get(f"recent_{name}") for one in view.members if one.status]
+    recent = {
+        "elections": [one.reported["recent_elections"] for one in view.members],
+        "sessions_lost": [one.reported["recent_sessions_lost"] for one in view.members],
+    }
+    for name, counts in recent.items():
         if known := [count for count in counts if count is not None]:
             yield Reading(name, 0, int(sum(known)))
     for member in view.members:
@@ -239,7 +241,7 @@ def readings_of(view: ClusterView) -> Iterator[Reading]:
             advice = _stall_advice(member) if name == "stalled" else ""
             yield Reading(name, member.node_id, max(int(value), 0), advice=advice)
         if member.status is not None and member.sync_ms is not None:
-            timeout_s = member.status.get("election_timeout_s", RaftConfig().election_timeout_s)
+            timeout_s = member.status["election_timeout_s"]
             limits = {State.CRITICAL: 1000 * timeout_s / 2}
             advice = _transfer_advice(view, member.sync_ms) if member is view.leader else ""
             yield Reading("sync", member.node_id, int(member.sync_ms), limits, advice)
@@ -247,7 +249,8 @@ def readings_of(view: ClusterView) -> Iterator[Reading]:
 
 def _stall_advice(member: MemberView) -> str:
     """Point away from the disk if only the leader sees the stall, as it does after a pause."""
-    if member.shortage or member.storage.get("stalled_s", STALL_S) >= STALL_S / 2:
+    own_s = member.storage["stalled_s"]
+    if member.shortage or own_s is None or own_s >= STALL_S / 2:
         return ""
     return (
         "It reports no storage delay, so it may have been paused, overloaded or cut off. Stop no "
@@ -281,12 +284,12 @@ def _of_member(member: MemberView) -> Iterator[tuple[str, float]]:
     if member.lag is not None:
         yield "lag", member.lag
     yield "stalled", member.stalled_s
-    if "slowest_sync_ms" in storage:
+    if storage["slowest_sync_ms"] is not None:
         yield "slowest_sync", storage["slowest_sync_ms"]
     if member.round_trip_ms is not None:
         yield "round_trip", member.round_trip_ms
     yield "clients", 100 * status["connections"] / status["connections_max"]
-    if storage.get("free_bytes") is not None:
+    if storage["free_bytes"] is not None:
         yield "disk", headroom(storage["free_bytes"], storage["reserve_bytes"]) / 1e6
-    if status.get("certificate_ends_at"):
+    if status["certificate_ends_at"]:
         yield "certificate", (status["certificate_ends_at"] - status["unix_s"]) / 86_400

@@ -171,7 +171,7 @@ async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:
 
 
 def _not_begun(view: ClusterView) -> Finding:
-    awaited = view.best.get("configuration", {}).get("waiting_for", {})
+    awaited = view.best["configuration"]["waiting_for"]
     text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
     advice = "The cluster starts when all initial members are running and accept each other."
     return judged("health", text, advice, warns=True)

@@ -121,7 +121,7 @@ async def _status(options: Options, wanted: str, known: Collection[str], *, wait
     rows = [
         dict(zip(USE_COLUMNS, (one.node_id, key, key == one.storage["key"], size), strict=True))
         for one in view.members
-        for key, size in one.storage.get("bytes_by_key", {}).items()
+        for key, size in one.storage["bytes_by_key"].items()
     ]
     options.out.table(rows, USE_COLUMNS, right=["size_bytes"])
     options.notice(left or f"all data is under key {rows[0]['key']}: only backups may need others")
@@ -133,9 +133,9 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
     for one in view.members:
         if one.status is None:
             return f"member {one.node_id} does not answer, and may need any key: start it"
-        if not one.storage.get("key"):
+        if not one.storage["key"]:
             return f"member {one.node_id} does not encrypt: set storage.keyring, and restart it"
-        used = {one.storage["key"], *one.storage.get("bytes_by_key", ())} - {"plain"}
+        used = {one.storage["key"], *one.storage["bytes_by_key"]} - {"plain"}
         if one.storage["key"] != wanted and (lacking := sorted(used - {*known})):
             return (
                 f"member {one.node_id} needs key {lacking[0]}, which this keyring lacks: it is "
@@ -149,7 +149,7 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
     for one in view.members:
         if one.snapshot:
             return f"member {one.node_id} is receiving a snapshot, which may need any key: wait"
-        if one.storage.get("rescue_bytes"):
+        if one.storage["rescue_bytes"]:
             return (
                 f"member {one.node_id} keeps older files for a broken resource, which may need any "
                 "key: rescue the resource, and delete it"

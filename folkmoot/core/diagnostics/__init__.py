@@ -4,6 +4,7 @@ Pure code cannot log, so it emits records that the server writes: a `TraceEvent`
 to the server's log, and an `Audited` (`audit.py`) to the audit trail. Read those two first. The
 other modules are independent helpers:
 
+    status            the type of a server's status
     loggers           the library's loggers
     reminder          backoff for a warning that repeats
     printable         escapes external text, which must pass through it before being displayed

@@ -20,6 +20,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.status import FollowerTimes
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import Overloaded, Unavailable
 from folkmoot.core.protocol.batch import FLAG_UNSETTLED, Group, Kind
@@ -151,7 +152,7 @@ class MemberProgress:
         follower = self._followers.get(node_id)
         return follower.stalled_s if follower else 0.0
 
-    def status(self, node_id: NodeId) -> dict[str, float | None]:
+    def status(self, node_id: NodeId) -> FollowerTimes:
         """Return a follower's status fields. The values are None unless this server leads."""
         follower = self._followers.get(node_id)
         if follower is None or self._local.raft.role is not Role.LEADER:

@@ -7,6 +7,7 @@ Each event is counted by one server: the leader, or the one that a client report
 
 from __future__ import annotations
 
+from folkmoot.core.diagnostics.status import RecentSection
 from folkmoot.core.raft.state import State
 from folkmoot.core.util.recent import RecentValues
 
@@ -41,7 +42,7 @@ class RecentHistory:
         """Count a session that its client abandoned in an outage, and closed before it expired."""
         self._sessions_lost.add(1, now)
 
-    def status(self, now: float) -> dict[str, object]:
+    def status(self, now: float) -> RecentSection:
         """Return this part of the server's status."""
         return {
             "recent_elections": self._elections.result(now),

@@ -24,6 +24,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.status import Sections
 from folkmoot.core.errors import Overloaded, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
@@ -308,10 +309,16 @@ class Replica:
         members = MemberStatus(
             local, self.lifecycle, self.peer_handshake, self.member_changes, snapshots.sender
         )
-        sections = [
-            one.status
-            for one in (members, self.upgrade, self.comparison, self.table, self.storage_tasks)
-        ]
+
+        def sections() -> Sections:
+            return {
+                **members.status(),
+                **self.upgrade.status(),
+                **self.comparison.status(),
+                **self.table.status(),
+                **self.storage_tasks.status(),
+            }
+
         self.report = StatusReport(
             local, sections, self.counts, self.timings, self.reads, self.outstanding, meter
         )

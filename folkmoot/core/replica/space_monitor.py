@@ -16,6 +16,7 @@ import attrs
 
 from folkmoot.core.budget.disk import DiskBudget, DiskFull
 from folkmoot.core.budget.memory import MemoryBudget
+from folkmoot.core.diagnostics.status import SpaceStatus
 from folkmoot.core.protocol.batch import BATCH_HEADER, GROUP_HEADER
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Role
@@ -178,11 +179,11 @@ class SpaceMonitor:
         """Return whether the disk has space for a batch, as of the last measurement."""
         return payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES <= self.disk.capacity_bytes
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> SpaceStatus:
         """Return the disk and memory figures for the status report."""
         shortage = self.cluster.shortage(self._local.clock())
         return {
-            "cluster_shortage": shortage and shortage.supply.name.lower(),
+            "cluster_shortage": shortage.supply.name.lower() if shortage else None,
             "free_bytes": self.disk.free_bytes,
             "reserve_bytes": self.disk.reserve_bytes,
             "low": self.disk.shortage is not None,

@@ -24,6 +24,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
+from folkmoot.core.diagnostics.status import DeadLink
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, decode
 from folkmoot.core.runtime.loop_clock import loop_clock
@@ -383,7 +384,7 @@ class Peers:
         peer = self.links.get(node_id)
         return peer is not None and peer.link is not None and peer.link.is_full
 
-    def dead_links(self) -> list[dict[str, object]]:
+    def dead_links(self) -> list[DeadLink]:
         """Describe the links to current members that do not work, for the status."""
         return [
             {

@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.status import SyncStatus
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.runtime import native
@@ -110,7 +111,7 @@ class StorageWriter:
         began = [one for one in (self._commit_since, self._worker_since) if one is not None]
         return max(self._clock() - min(began), 0.0) if began else 0.0
 
-    def status(self) -> dict[str, float]:
+    def status(self) -> SyncStatus:
         """Return the disk's timings for the server's status."""
         syncs_s = sorted(self._syncs_s) or [0.0]
         slowest_s = max(syncs_s[-1], self._slow_syncs_s.result(self._clock()))

@@ -7,15 +7,23 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated
 
+from folkmoot.core.diagnostics.status import (
+    UNNAMED,
+    BrokenResource,
+    DeadLink,
+    LoopStatus,
+    ReplayDifference,
+    Sections,
+    Status,
+)
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts
-from folkmoot.core.replica.serving.access_control import UNNAMED
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.read_queue import ReadQueue
 from folkmoot.core.replica.timings import Timings
@@ -40,12 +48,13 @@ class StatusReport:
     # Set by the driver.
     version = admin_url = ""
     self_report: Callable[[], Mapping[str, object]] = dict
-    dead_links: Callable[[], Sequence[Mapping[str, object]]] = list
+    dead_links: Callable[[], list[DeadLink]] = list
+    replay_differences: Callable[[], list[ReplayDifference]] = list
 
     def __init__(
         self,
         local: LocalMember,
-        sections: Sequence[Callable[[], Mapping[str, object]]],
+        sections: Callable[[], Sections],
         counts: Counts,
         timings: Timings,
         reads: ReadQueue,
@@ -65,7 +74,7 @@ class StatusReport:
         """
 
     @for_anybody
-    def status(self, now: float) -> dict[str, object]:
+    def status(self, now: float) -> Status:
         """This server's view of the cluster and of itself. Times in seconds, sizes in bytes."""
         raft, multiplexer = self._local.raft, self._local.multiplexer
         certificate_ends_at, has_reload_failed = self.certificate()
@@ -91,8 +100,9 @@ class StatusReport:
             "resources": len(multiplexer.directory.resources),
             "broken": len(multiplexer.directory.broken),
             "broken_resources": self._broken(),
+            "replay_differences": self.replay_differences(),
             "dead_links": self.dead_links(),
-            **{key: value for section in self._sections for key, value in section().items()},
+            **self._sections(),
             **self._local.history.status(now),
             "loop": self._loop(),
         }
@@ -100,13 +110,14 @@ class StatusReport:
     @for_anybody
     def history(self, now: float) -> dict[str, object]:
         """Return the status, plus the write counts and latencies of the last few minutes."""
-        return self.status(now) | {"history": self._timings.history(now)}
+        return {**self.status(now), "history": self._timings.history(now)}
 
     @needs("read")
     def metrics(self, now: float) -> dict[str, object]:
         """Return the status plus the counters for monitoring, without resource names or paths."""
-        found: dict[str, Any] = self.status(now)
-        return found | {
+        found = self.status(now)
+        return {
+            **found,
             "storage": found["storage"] | {"directory": ""},
             **UNNAMED,
             "has_leader": self._local.raft.leader is not None,
@@ -176,14 +187,14 @@ class StatusReport:
             "rules_on": self._local.multiplexer.sessions.policy.is_on,
         }
 
-    def _broken(self) -> list[dict[str, object]]:
+    def _broken(self) -> list[BrokenResource]:
         """Describe up to BROKEN_MAX broken resources."""
         return [
             {"name": one.name, "type": one.type_name, "id": one.id, "why": str(one.fault)}
             for one in islice(self._local.multiplexer.directory.broken.values(), BROKEN_MAX)
         ]
 
-    def _loop(self) -> dict[str, object]:
+    def _loop(self) -> LoopStatus:
         """Return the main loop's counters and turn durations."""
         counts = self._counts
         return {

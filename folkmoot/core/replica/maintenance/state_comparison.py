@@ -23,6 +23,7 @@ from itertools import chain, islice
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.status import ComparisonSection, DifferingResource
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.replica.local_member import LocalMember
@@ -107,7 +108,7 @@ class StateComparison:
         found = {i: sorted(ids & members.keys()) for i, ids in self._differing.items()}
         return {i: ids for i, ids in found.items() if ids and i in resources}
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> ComparisonSection:
         """Return this part of the server's status."""
         resources, found = self._local.multiplexer.directory.resources, self.differing()
         return {"differing": len(found), "differing_resources": _named(resources, found)}
@@ -201,7 +202,9 @@ class StateComparison:
                 self._local.trace(StatesDiffer(resources[resource_id].describe(), member, index))
 
 
-def _named(resources: Mapping[int, Resource], found: Mapping[int, object]) -> list[object]:
+def _named(
+    resources: Mapping[int, Resource], found: Mapping[int, list[NodeId]]
+) -> list[DifferingResource]:
     first = sorted(found)[:LISTED_MAX]
     return [{"name": resources[i].name, "id": i, "members": found[i]} for i in first]
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from folkmoot.core.diagnostics.status import ConfigurationStatus, MemberEntry, MembershipSection
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.replica.membership.handshake import PeerHandshake
@@ -32,7 +33,7 @@ class MemberStatus:
         self._member_changes = member_changes
         self._sender = sender
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> MembershipSection:
         """Return this part of the server's status."""
         leader, leader_address = self._peer_handshake.leader_fields()
         return {
@@ -45,14 +46,15 @@ class MemberStatus:
             "configuration": self._configuration(),
         }
 
-    def _members(self, sending: Mapping[NodeId, object]) -> list[dict[str, object]]:
+    def _members(self, sending: Mapping[NodeId, dict[str, int]]) -> list[MemberEntry]:
         """Describe each member, with its progress if this server leads.
 
         `sending` describes the snapshot transfers in progress.
         """
         raft = self._local.raft
         progress = raft.status().get("progress", {})
-        members, reported = [], self._peer_handshake.members()
+        members: list[MemberEntry] = []
+        reported = self._peer_handshake.members()
         for node_id, info in sorted(raft.configuration.members.items()):
             known = progress.get(node_id, {})
             is_self = node_id == self._local.node_id
@@ -76,7 +78,7 @@ class MemberStatus:
             )
         return members
 
-    def _configuration(self) -> dict[str, object]:
+    def _configuration(self) -> ConfigurationStatus:
         """Describe the active configuration and the recent membership changes."""
         raft, waiting = self._local.raft, self._lifecycle.waiting()
         present = raft.configuration

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from folkmoot.core.diagnostics.status import UpgradeSection
 from folkmoot.core.errors import BadCommand, FolkmootError
 from folkmoot.core.protocol.levels import PROGRAM, Levels, higher, level_of
 from folkmoot.core.protocol.releases import oldest_release, waiting_above
@@ -91,7 +92,7 @@ class Upgrade:
         news = f"{cause} finished the upgrade to {oldest}: earlier releases cannot open the data"
         self._member_changes.raise_levels_to(wanted, now, news)
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> UpgradeSection:
         """Return this part of the server's status."""
         # Use the latest configuration: even uncommitted, it stops an earlier release from starting.
         present = self._local.raft.configuration.levels
