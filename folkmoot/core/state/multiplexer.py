@@ -58,6 +58,7 @@ from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.resources.table import deleted
 from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
+from folkmoot.core.state.sessions.session_state import RENEWAL_LEVEL
 from folkmoot.core.state.sessions.table import (
     PROCESS_LEVEL,
     Session,
@@ -541,6 +542,13 @@ class Multiplexer:
             if session.is_unused:  # a repeated open does not count as use
                 session.opened_at = self.time
             session.last_seen = self.time
+        elif (
+            level_of(self.levels, PROGRAM) >= RENEWAL_LEVEL
+            and session.may_resume(identity, token_hash)
+            and token_hash in self.sessions.policy.tokens
+        ):
+            self._changes.touch_session(session)
+            session.token_hash = token_hash
         self._frame.applied.opened.append(Opened(secret_hash, session.id, session.timeout_ms, None))
 
     def _ensure_session_slot(self, origin: str, identity: str) -> None:
