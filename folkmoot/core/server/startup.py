@@ -6,11 +6,12 @@ applied later. Restoring a large state takes seconds, so it runs in steps that y
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping
 from typing import Any, TypeVar
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig, with_replicated_limits
+from folkmoot.core.diagnostics.status import DeadLink
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.levels import check_known
 from folkmoot.core.raft import Configuration, HardState, Raft
@@ -56,7 +57,7 @@ class Environment:
     is_persistent: bool = False
     version: str = ""
     self_report: Callable[[], Mapping[str, object]] = dict
-    dead_links: Callable[[], Sequence[Mapping[str, object]]] = list
+    dead_links: Callable[[], list[DeadLink]] = list
     report_slow: Callable[[str], None] = lambda _: None
 
 
