@@ -6,9 +6,10 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 from folkmoot.core.budget.disk import DiskUsage
+from folkmoot.core.diagnostics.status import DiskStatus
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.raft import Configuration
@@ -35,7 +36,7 @@ class StoragePort(SnapshotPort, Protocol):
     def usage(self) -> DiskUsage:
         """Measure the data directory and its disk."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DiskStatus:
         """Return the storage section of the status report."""
 
 

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.status import DiskStatus
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Write
 from folkmoot.core.runtime.wakeup import Wakeup
@@ -110,7 +111,7 @@ class DiskDriver:
         """Read about `bytes_max` of batches, starting with the one that contains `first_index`."""
         return self.store.read(first_index, bytes_max)
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> DiskStatus:
         """Return the storage's part of the status report."""
         return {
             **self.store.status(),

@@ -26,12 +26,12 @@ import contextlib
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from types import TracebackType
-from typing import Any
 
 import attrs
 
 from folkmoot.core.budget.disk import DiskSpace, DiskUsage
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.status import StoreStatus
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.protocol.batch import FLAG_UNSETTLED, Batch, Group, Kind, encode_batch
@@ -506,7 +506,7 @@ class LogStore:
         self.space().check_compaction(size_bytes)
         self.snapshot.temporary_bytes += size_bytes
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> StoreStatus:
         """Return the storage's part of the status report."""
         return {
             "directory": self._files.describe(""),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from folkmoot.core.diagnostics.status import StorageSection, StorageStatus
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.rescue import RescueKeeper
@@ -117,12 +118,16 @@ class StorageMaintenance:
             due = min(due, self._space.measure_at)
         return min(due, self._snapshots.deadline(now)) if self._is_exchanging else due
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> StorageSection:
         """Return this part of the server's status."""
-        found = {**self._storage.status(), **self._space.status()}
-        found["compaction_phase"] = str(self._compacting.phase)
-        # Earlier releases called the snapshot "prefix".
-        found |= {f"prefix_{unit}": found.get(f"snapshot_{unit}") for unit in ("bytes", "files")}
+        disk = self._storage.status()
+        found: StorageStatus = {
+            **disk,
+            **self._space.status(),
+            "compaction_phase": str(self._compacting.phase),
+            "prefix_bytes": disk.get("snapshot_bytes"),
+            "prefix_files": disk.get("snapshot_files"),
+        }
         receiving = self._snapshots.status()["receiving"]
         if self._compacting.needs_snapshot and receiving is None:
             found["full"] = True  # this member can store nothing until the leader's snapshot fits

@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
+from folkmoot.core.diagnostics.status import SnapshotFilesStatus
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.runtime import native
 from folkmoot.core.storage import layout
@@ -148,7 +149,7 @@ class SnapshotStore:
         """The size of the state file, which every compaction rewrites."""
         return self.entries[0].end if self.entries else 0
 
-    def status(self) -> dict[str, int]:
+    def status(self) -> SnapshotFilesStatus:
         """Return the snapshot's part of the status report."""
         return {
             "snapshot_files": len(self.entries),
