@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Any, Self
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.audit import BULK_DELETION
 from folkmoot.core.diagnostics.lease_names import names_lease
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.protocol.client_frames import STOOD_STILL
@@ -142,8 +143,8 @@ class Happening:
     what: str
     """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "left",
     "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new Raft
-    leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), or a custom
-    machine's note.
+    leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), "bulk deletion" (such as
+    `clear()`), or a custom machine's note.
     """
     text: str
     """A sentence that describes the event and its cause."""
@@ -209,10 +210,12 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
     """Put into words what a server has answered to `explain`."""
     sessions = {fields[0]: LostSession.of(fields) for fields in told["sessions"]}
     held = {fields[3] for fields in told["happenings"] if fields[2] == "lost"}
+    discards = {fields[1] for fields in told["happenings"] if fields[2] == "discarded"}
     found = [
         _happening(fields, sessions, told["type"])
         for fields in told["happenings"]
         if fields[2] != "left" or fields[3] not in held
+        if fields[2] != BULK_DELETION or fields[1] not in discards  # one event is enough
     ]
     found += _leaders(told["leaders"])
     return Explanation(
@@ -237,6 +240,10 @@ def _happening(fields: list[Any], sessions: Mapping[int, LostSession], kind: str
     text = _sentence(what, who, token, waited_ms / 1000, why, _short(by))
     if kind == "schedule" and what in _OF_SCHEDULES:
         text = f"{who} {_OF_SCHEDULES[what]} (token {token})"
+    elif what == BULK_DELETION:  # a deletion has its count in place of the wait
+        text = f"{who or 'its machine'} deleted {_entries(waited_ms)} with {why} (index {index})"
+    elif what == "deleted" and waited_ms:
+        text += f", with {_entries(waited_ms)} (index {index})"
     ended, is_lease = sessions.get(session), names_lease(client, session)
     if what in ("lost", "left"):
         owner = "the lease" if is_lease else "its session"
@@ -244,6 +251,10 @@ def _happening(fields: list[Any], sessions: Mapping[int, LostSession], kind: str
     elif what == "released" and is_lease and ended and ended.ended_at <= time / 1000:
         text += f": {ended.story()}"
     return Happening(time / 1000, index, what, printable(text), session, client, token)
+
+
+def _entries(count: int) -> str:
+    return "1 entry" if count == 1 else f"{count:,} entries"
 
 
 def _short(client: str) -> str:

@@ -280,6 +280,15 @@ class MachineHarness:
         for payload in (payloads[0], *payloads[1:]):  # a server requires the first
             self.publish(sessions, kind, payload)
 
+    def folkmoot_note_deletion(self, operation: str, count: int, batch_size: int = 0) -> None:
+        """Do nothing: the harness has no journal or audit log.
+
+        Args:
+            operation: The operation's name. It must contain no key or key prefix.
+            count: The number of deleted entries. Nothing is recorded for 0.
+            batch_size: The count after which a client repeats the command to delete the rest, or 0.
+        """
+
     def folkmoot_track_record(self) -> None:
         """Do nothing: `restart()` always reads the current state."""
 

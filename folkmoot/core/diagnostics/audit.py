@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from folkmoot.core import lazy_attrs
 
 DENIED = "denied"
+BULK_DELETION = "bulk deletion"
 _CHANGES = ("rule", "authorization", "quota", "token issued", "token revoked", "members")
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.diagnostics.audit import Audited
+from folkmoot.core.diagnostics.audit import BULK_DELETION, Audited
 from folkmoot.core.errors import ConfigError
 from folkmoot.system.ownership import open_inheriting
 
@@ -148,4 +148,5 @@ def _file_of(record: Audited) -> str:
     if record.is_change:
         return CHANGES
     is_resource_operation = record.event == "admin" and "name" in record.details
-    return RESOURCES if is_resource_operation or record.event == "deleted" else CLIENTS
+    is_deletion = record.event in ("deleted", BULK_DELETION)
+    return RESOURCES if is_resource_operation or is_deletion else CLIENTS

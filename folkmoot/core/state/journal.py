@@ -19,6 +19,7 @@ Each note (`Happening`) has a kind, such as::
     taken             the session's grant, or its wait (token 0), was ended by force
     gave up           the session's wait timed out
     left              the session was lost while it had the resource open
+    bulk deletion     the session deleted entries with one command, such as `clear`
     deleted, broken   the resource itself was deleted, or broke
 
 The log shows only that a lost session fell silent. To explain why, its server reports what happened
@@ -36,6 +37,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.audit import BULK_DELETION
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED
@@ -48,6 +50,8 @@ ROUTINE = frozenset({"granted", "released"})
 """The kinds of notes that a busy lock produces constantly. They are discarded first."""
 LOSSES = frozenset({"lost", "taken", "unclaimed"})
 """The kinds of notes that record the involuntary end of a grant."""
+DELETIONS = frozenset({BULK_DELETION, "deleted"})
+"""The kinds of notes that record a deletion, and hold the number of deleted entries."""
 DROPPED = "folkmoot.dropped"
 """The kind of note with which a queue reports that it has deleted a dead letter.
 
@@ -67,6 +71,8 @@ UNTOLD_MAX = 10_000
 
 Such a note enters a resource's history only if the client later reports the session as lost.
 """
+_BATCH_MS = 1000
+"""The longest average interval at which batches count as parts of one deletion."""
 LEADERS_MAX = 100
 REPORTS_MAX = 8
 """The most loss reports stored per session."""
@@ -98,6 +104,8 @@ Happening = tuple[int, int, str, int, str, int, int, str, str]
 """One note: (log time, index, kind, session, client name, token, wait, reason, initiator).
 
 Times are in ms. The initiator is the client that caused the event, if that is another client.
+In `DELETIONS`, the number of entries takes the place of the wait. The reason for a bulk deletion is
+the name of its operation.
 """
 
 
@@ -224,6 +232,25 @@ class Journal:
             self._count -= len(forgotten)
             self._since = max(self._since, forgotten[-1][0])
 
+    def note_deletion(self, name: str, happening: Happening, batch_size: int) -> None:
+        """Add a bulk deletion, or add its count to the note of the deletion that it continues.
+
+        If `batch_size` is not 0, a client repeats the command until it deletes fewer entries than
+        that. The batches share one note with the first index, which is needed to undo them all.
+        """
+        found = self._by_name.get(name, []) if batch_size else []
+        for at in reversed(range(len(found))):
+            last = found[at]
+            if last[3] != happening[3]:
+                continue  # another session's note
+            is_unfinished = last[7] == happening[7] and last[6] % batch_size == 0
+            allowed_ms = last[6] // batch_size * _BATCH_MS
+            if is_unfinished and happening[0] - last[0] <= allowed_ms:
+                found[at] = (*last[:6], last[6] + happening[6], *last[7:])
+                return
+            break
+        self.note(name, happening)
+
     def begin(self, time: int, offset: int) -> None:
         """Start from a snapshot at log time `time`. `offset` is Unix time minus log time."""
         self._since, self._first_offset = time, offset
@@ -304,7 +331,10 @@ class Journal:
 
 
 def _worth_keeping(old: list[Happening]) -> list[Happening]:
-    """Select up to `NAME_MAX // 2` non-routine notes, preferring losses and then recent notes."""
+    """Select up to `NAME_MAX // 2` non-routine notes.
+
+    Losses are preferred, then the largest deletions, and then recent notes.
+    """
     rare = [at for at, one in enumerate(old) if one[2] not in ROUTINE]
-    rare.sort(key=lambda at: old[at][2] in LOSSES)
+    rare.sort(key=lambda at: (old[at][2] in LOSSES, old[at][6] if old[at][2] in DELETIONS else 0))
     return [old[at] for at in sorted(rare[-NAME_MAX // 2 :])]

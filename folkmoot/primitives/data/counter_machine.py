@@ -180,6 +180,11 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         """For ever, if it has bounds: a client that names none would make it anew without them."""
         return 0 if (self._low, self._high) == (INT_MIN, INT_MAX) else INT_MAX
 
+    @property
+    def folkmoot_count(self) -> int:
+        """The number of values, which is recorded if the resource is deleted."""
+        return 1
+
     def is_empty(self) -> bool:
         """Say whether the counter has its first value, and nobody waits."""
         if self.folkmoot_is_configured:

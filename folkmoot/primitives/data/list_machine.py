@@ -92,6 +92,7 @@ class ListMachine(WatchedMachine):
         """Remove all values."""
         context.accept()
         if self._values:
+            context.folkmoot_note_deletion("clear", len(self._values))
             self._values, self._size_bytes = [], 0
             self.tell(context, "cleared")
 
@@ -104,6 +105,11 @@ class ListMachine(WatchedMachine):
     def index(self, context: QueryContext, value: bytes) -> int | None:
         """Return where a value is first; None: nowhere."""
         return self._values.index(value) if value in self._values else None
+
+    @property
+    def folkmoot_count(self) -> int:
+        """The number of values, which is recorded if the resource is deleted."""
+        return len(self._values)
 
     @property
     def stored_bytes(self) -> int:

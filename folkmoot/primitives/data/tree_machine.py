@@ -88,6 +88,8 @@ class TreeMachine(MapMachine):
         context.accept()
         for node in (*reversed(nodes), path):
             self._remove(context, node, "removed")
+        if deep:
+            context.folkmoot_note_deletion("delete", len(nodes) + 1)
         return context.index, len(nodes) + 1
 
     @command

@@ -197,6 +197,11 @@ class MapMachine(HistoryMachine):
         self._owned: dict[int, dict[str, None]] = {}
 
     @property
+    def folkmoot_count(self) -> int:
+        """The number of keys, which is recorded if the resource is deleted."""
+        return len(self._values)
+
+    @property
     def stored_bytes(self) -> int:
         """The size of its keys, values and history."""
         size_bytes = self._size_bytes + ITEM_BYTES * len(self._values)
@@ -431,6 +436,7 @@ class MapMachine(HistoryMachine):
         context.accept()  # like `set_many`, it has no condition that could abort a transaction
         context.worked(len(keys) - len(present))
         self._remove_many(context, present, "removed")
+        context.folkmoot_note_deletion("delete_many", len(present))
         return context.index, len(present)
 
     @command
@@ -454,6 +460,7 @@ class MapMachine(HistoryMachine):
         if keys:
             context.accept()
             self._remove_many(context, keys, "removed")
+            context.folkmoot_note_deletion("delete_prefix", len(keys), CLEAR_KEYS_MAX)
         return context.index, len(keys)
 
     @command
@@ -466,6 +473,7 @@ class MapMachine(HistoryMachine):
         self._owners, self._owned, self._size_bytes = {}, {}, 0
         self._supersede_all(context)
         context.worked(len(removed) // 16)
+        context.folkmoot_note_deletion("clear", len(removed))
         if removed and (self._subscriptions or self._folkmoot_history):
             self._publish_clear(context, removed, ordered)
         return context.index

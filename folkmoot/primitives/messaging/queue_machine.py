@@ -376,6 +376,8 @@ class QueueMachine(ConfigurableMachine):
             context.worked(len(found))
             which = f"all dead letters ({len(found)})" if item is None else f"item {item}"
             context.note("discarded", context.session, why=which)
+            if item is None:
+                context.folkmoot_note_deletion("discard", len(found))
         for one in found:
             self._remove(context, self._items[one])
         if found:
@@ -604,6 +606,11 @@ class QueueMachine(ConfigurableMachine):
     def stays_until(self) -> int:
         """Up to the last fencing token."""
         return self._tokens.last
+
+    @property
+    def folkmoot_count(self) -> int:
+        """The number of jobs, which is recorded if the resource is deleted."""
+        return len(self._items)
 
     @property
     def stored_bytes(self) -> int:

@@ -257,7 +257,9 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         found.grants.eject_all(context, claims, "deleted")
         for claim in {claim.session: claim for claim in claims}.values():
             self._forget_claim(found, claim)
+        count = len(self._messages)
         self._let_go(context)
+        context.folkmoot_note_deletion("delete_cursor", count - len(self._messages))
         return True
 
     @query
@@ -375,6 +377,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     def stays_until(self) -> int:
         """Up to the last fencing token."""
         return self._tokens.last
+
+    @property
+    def folkmoot_count(self) -> int:
+        """The number of messages, which is recorded if the resource is deleted."""
+        return len(self._messages)
 
     @property
     def stored_bytes(self) -> int:

@@ -24,6 +24,10 @@ CALLS = {
     "is_overdue": (["c.is_overdue(s)"], ["c.is_overdue([s])"]),
     "fulfilled": (["c.fulfilled(s, 5)"], ["c.fulfilled([s], 5)", "c.fulfilled(s, None)"]),
     "folkmoot_was_released": (["c.folkmoot_was_released(s)"], ["c.folkmoot_was_released([])"]),
+    "folkmoot_note_deletion": (
+        ["c.folkmoot_note_deletion('x', 2)"],
+        ["c.folkmoot_note_deletion()"],
+    ),
     "folkmoot_track_record": (["c.folkmoot_track_record()"], ["c.folkmoot_track_record(1)"]),
     "folkmoot_publish_all": (
         ["c.folkmoot_publish_all([s], 'x', [1, 2])"],

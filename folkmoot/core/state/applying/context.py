@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NoReturn, TypeVar, cast
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.diagnostics.audit import Audited
+from folkmoot.core.diagnostics.audit import BULK_DELETION, Audited
 from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
@@ -35,6 +35,7 @@ from folkmoot.core.state.applying.outbox import EventOutbox
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.leases.table import Lease
+from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.machine_faults import (
     ResourceFailed,
     broken,
@@ -351,6 +352,24 @@ class EntryContext(ReadContext):
         previous, self.resource = self.resource, resource
         self.note(what, session, why=why)
         self.resource = previous
+
+    def folkmoot_note_deletion(self, operation: str, count: int, batch_size: int = 0) -> None:
+        """Record a bulk deletion (see `Context.folkmoot_note_deletion`)."""
+        if not count:
+            return
+        name, client = self.resource.name, self.client_name(self.session)
+        note = (self.time, self.index, BULK_DELETION, self.session, client, 0, count, operation, "")
+        self.journal.note_deletion(name, note, batch_size)
+        self.audit(BULK_DELETION, name=name, client=client, operation=operation, count=count)
+
+    def note_resource_deleted(self, resource: Resource) -> None:
+        """Record in the journal and the audit log that the current command deletes a resource."""
+        machine, client = resource.machine, self.client_name(self.session)
+        # A custom machine's code must not run here, where its failure could not be handled.
+        count = getattr(machine, "folkmoot_count", 0) if is_built_in(type(machine)) else None
+        note = (self.time, self.index, "deleted", self.session, client, 0, count or 0, "", "")
+        self.journal.note(resource.name, note)
+        self.audit("deleted", name=resource.name, client=client, count=count)
 
     def audit(self, event: str, /, **details: object) -> None:
         """Add a record of the current command to the audit log."""
@@ -669,6 +688,7 @@ class MachineContext:
         "clear_deadline",
         "clear_deadlines",
         "client_name",
+        "folkmoot_note_deletion",
         "folkmoot_provisional",
         "folkmoot_publish_all",
         "folkmoot_track_record",
@@ -702,6 +722,7 @@ class MachineContext:
         self.fulfilled = entry.fulfilled
         self.folkmoot_was_released = entry.folkmoot_was_released
         self.folkmoot_provisional = entry.provisional
+        self.folkmoot_note_deletion = entry.folkmoot_note_deletion
         self.folkmoot_track_record = entry.folkmoot_track_record
         self.folkmoot_publish_all = entry.folkmoot_publish_all
         self.worked = entry.worked

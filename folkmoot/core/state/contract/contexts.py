@@ -97,6 +97,16 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def folkmoot_note_deletion(self, operation: str, count: int, batch_size: int = 0) -> None:
+        """Record a bulk deletion for `explain` and the audit log. Internal to built-in machines.
+
+        Args:
+            operation: The operation's name. It must contain no key or key prefix.
+            count: The number of deleted entries. Nothing is recorded for 0.
+            batch_size: The count after which a client repeats the command to delete the rest, or 0.
+        """
+        ...
+
     def folkmoot_track_record(self) -> None:
         """Announce that the machine is about to set `has_record`. Internal to built-in machines."""
         ...
