@@ -9,6 +9,7 @@ import json
 import math
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import islice, zip_longest
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -43,6 +44,7 @@ from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge
 from folkmoot.views.problems import MEASURES, problems_of
+from folkmoot.views.request_rates import RequestRates
 
 RESOURCES_MAX = 50
 SEARCHED_PAGES_MAX = 5
@@ -52,6 +54,7 @@ PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
 """Holders of one resource that are named; as many who wait."""
 LEASES_MAX = 50
 LOSSES_MAX = 5
+BUSIEST_MAX = 5
 FACTS_MAX = 16
 MEMBER_TIMEOUT_S = 0.7
 FRESH_S = 0.5
@@ -246,16 +249,43 @@ async def resource(talk: Conversation, given: Parameters) -> object:
 
 
 async def sessions(talk: Conversation, given: Parameters) -> object:
-    """List sessions by id, with the first things that each owns."""
+    """List sessions by id, with the first things that each owns, and the busiest sessions."""
     rows = await talk.ask("owners", given.number("after", "0"), given.text("search"), OWNERS_MAX)
-    return {"rows": rows, "next": rows[-1]["session_id"] if len(rows) == OWNERS_MAX else None}
+    rates = await _request_rates(talk)
+    ids = rates.busiest(BUSIEST_MAX)
+    busiest = await talk.ask("sessions", BUSIEST_MAX, ids)
+    return {
+        "rows": [rates.added_to(row) for row in rows],
+        "next": rows[-1]["session_id"] if len(rows) == OWNERS_MAX else None,
+        "busiest": [rates.added_to(row) for row in busiest if row["session_id"] in ids],
+    }
 
 
 async def session(talk: Conversation, given: Parameters) -> object:
     """Tell all about one session; None if it has ended."""
     wanted = given.number("id")
     rows = await talk.ask("owners", wanted - 1, "", 1)
-    return rows[0] if rows and rows[0]["session_id"] == wanted else None
+    if not rows or rows[0]["session_id"] != wanted:
+        return None
+    return (await _request_rates(talk)).added_to(rows[0])
+
+
+async def _request_rates(talk: Conversation) -> RequestRates:
+    """Collect the request rates from all members. Only this server checks the viewer's rights."""
+    server, rates = talk.server, RequestRates()
+    rates.add(await talk.ask("request_rates"))
+
+    async def ask(address: str) -> object:
+        cluster_id = server.replica.cluster_id
+        return (await ask_server(server.transport, address, ["request_rates"], cluster_id)).result
+
+    others = [
+        partial(ask, member.client_address)
+        for node_id, member in server.replica.peer_handshake.members().items()
+        if node_id != server.replica.local.node_id
+    ]
+    await rates.collect(others, MEMBER_TIMEOUT_S)
+    return rates
 
 
 async def leases(talk: Conversation, given: Parameters) -> object:

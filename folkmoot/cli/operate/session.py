@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,7 +18,8 @@ from folkmoot.views.units import duration
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.output import Output
-    from folkmoot.views.members import MemberView
+    from folkmoot.views.members import ClusterView, MemberView
+    from folkmoot.views.request_rates import RequestRates
 
 _session_id = click.argument("session_id", metavar="ID", type=Whole(1, 2**63 - 1))
 
@@ -37,22 +39,26 @@ def session() -> None:
 @_session_id
 @click.pass_obj
 def show(options: Options, session_id: int) -> int:
-    """Show a session's client, grants, waits and watches.
+    """Show a session's client, request rates, grants, waits and watches.
 
     Piped output has one name and value per line, then a line for each thing the session owns:
     "owns", name, type, kind, count. Exits with 1 if the session does not exist. ID can also be a
     lease's number.
     """
     from folkmoot.cli.common import running
-    from folkmoot.cli.common.members import ask_member
+    from folkmoot.cli.common.members import ask_member, find_leader
 
     async def main(signals: running.Signals) -> int:
-        member = await best_member(options)
+        view = await find_leader(options)
+        member = _best_of(options, view)
         rows = await ask_member(
             member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
         )
-        is_found = rows and rows[0]["session_id"] == session_id  # it answers with the next one
-        found = rows[0] if is_found else await ask_lease(options, member, session_id)
+        found: Mapping[str, Any] | None
+        if rows and rows[0]["session_id"] == session_id:  # it answers with the next one
+            found = (await request_rates(options, view)).added_to(rows[0])
+        else:
+            found = await ask_lease(options, member, session_id)
         if found is None:
             raise _absent(session_id)
         print_owner(options, found)
@@ -118,11 +124,29 @@ async def best_member(options: Options) -> MemberView:
     """Return the leader, or else any member. Opens no session, which a cluster may not grant."""
     from folkmoot.cli.common.members import find_leader
 
-    view = await find_leader(options)
+    return _best_of(options, await find_leader(options))
+
+
+def _best_of(options: Options, view: ClusterView) -> MemberView:
     member = view.leader or next((one for one in view.members if one.status), view.members[0])
     if view.leader is None:
         options.notice(f"the leader is unavailable: showing what member {member.node_id} last knew")
     return member
+
+
+async def request_rates(options: Options, view: ClusterView) -> RequestRates:
+    """Ask each member that is up for the request rates of its clients."""
+    from folkmoot.cli.common.members import ask_member
+    from folkmoot.views.request_rates import RequestRates
+
+    requests = [
+        partial(ask_member, member, "request_rates", timeout_s=options.timeout)
+        for member in view.members
+        if member.status
+    ]
+    rates = RequestRates()
+    await rates.collect(requests, options.timeout)
+    return rates
 
 
 async def ask_lease(options: Options, member: MemberView, number: int) -> Mapping[str, Any] | None:

@@ -69,8 +69,15 @@ SESSIONS_SHOWN = 1000
     help="Refresh interval for --watch.  [default 1]",
 )
 @click.option("--sessions", is_flag=True, help="List the open sessions instead.")
+@click.option(
+    "--sort",
+    type=click.Choice(["id", "rate"]),
+    help="With --sessions, sort by ID (the default), or list the busiest first.",
+)
 @click.pass_obj
-def status(options: Options, watch: bool, interval: float, sessions: bool) -> int:
+def status(
+    options: Options, watch: bool, interval: float, sessions: bool, sort: str | None = None
+) -> int:
     """Show each member's role, term, commit index, lag and load.
 
     Queries each member directly, so it also works without a leader. A member that is receiving a
@@ -81,7 +88,8 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
     free disk space, problems, catch-up progress.
 
     Piped columns with --sessions: session, client name, origin, timeout (ms), idle time (ms),
-    pending events, open resources, TLS identity.
+    pending events, open resources, TLS identity, writes and reads per second over the last 5 to
+    10 s. The rates are empty if no responding server has the session's connection.
 
     \b
     Fields of --json, and when to investigate:
@@ -116,10 +124,12 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
 
     if sessions and watch:
         raise click.UsageError("--watch cannot be used with --sessions")
+    if sort and not sessions:
+        raise click.UsageError("--sort needs --sessions")
 
     async def show(signals: running.Signals) -> int:
         if sessions:
-            return await show_sessions(options)
+            return await show_sessions(options, by_rate=sort == "rate")
         return await (watch_members(options, interval) if watch else show_members(options))
 
     return running.run(show, is_stream=watch)
@@ -184,21 +194,36 @@ async def watch_members(options: Options, interval_s: float) -> int:
 
 
 async def _sessions(
-    options: Options, view: ClusterView
+    options: Options, view: ClusterView, first: list[int] | None = None
 ) -> tuple[MemberView, list[dict[str, object]]]:
-    """Return the sessions that the leader knows, or else the first server that answers."""
+    """Return the sessions that the leader knows, or else the first server that answers.
+
+    The sessions with the IDs in `first` come first.
+    """
     from folkmoot.cli.common.members import ask_member
 
     member = view.leader or next(member for member in view.members if member.status)
+    arguments = (SESSIONS_SHOWN,) if first is None else (SESSIONS_SHOWN, first)
     found: list[dict[str, object]] = await ask_member(
-        member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout, or_any=True
+        member, "sessions", *arguments, timeout_s=options.timeout, or_any=True
     )
     return member, found
 
 
-async def show_sessions(options: Options) -> int:
+async def show_sessions(options: Options, *, by_rate: bool = False) -> int:
     """Print the open sessions."""
-    member, found = await _sessions(options, await _look(options))
+    from folkmoot.cli.operate.session import request_rates
+    from folkmoot.core.errors import BadCommand
+
+    view = await _look(options)
+    rates = await request_rates(options, view)
+    try:
+        member, found = await _sessions(
+            options, view, rates.busiest(SESSIONS_SHOWN) if by_rate else None
+        )
+    except BadCommand:
+        raise BadCommand("--sort rate needs release 0.8.0 or later: upgrade all servers") from None
+    found = [rates.added_to(row) for row in found]
     columns = {
         "session_id": "session",
         "name": "client",
@@ -208,13 +233,17 @@ async def show_sessions(options: Options) -> int:
         "pending_events": "events waiting",
         "open_resources": "resources open",
         "identity": "identity",
+        "writes_per_s": "writes/s",
+        "reads_per_s": "reads/s",
     }
     if options.out.is_terminal:  # a narrow one leaves out the last columns; scripts count them
-        columns = {"session_id": "session", "identity": "identity"} | columns
+        leading = "session_id", "identity", "name", "writes_per_s", "reads_per_s"
+        columns = {key: columns[key] for key in leading} | columns
     numbers = set(columns) - {"identity", "name", "origin"}
     options.out.table(found, columns, right=numbers, empty="No session is open.", essential=3)
     if member.status and member.status["sessions"] > len(found) == SESSIONS_SHOWN:
-        options.notice(f"showing {len(found)} of {member.status['sessions']} sessions")
+        advice = "" if by_rate else ": --sort rate lists the busiest"
+        options.notice(f"showing {len(found)} of {member.status['sessions']} sessions{advice}")
     return ExitCode.OK
 
 

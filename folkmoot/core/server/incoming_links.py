@@ -11,7 +11,10 @@ new connection is then handled as follows:
 2. Otherwise, a client from the origin (source address) with the most connections is evicted, if
    that origin has more than the new client's origin would. Its session survives, and can be resumed
    on another server.
-3. Otherwise, the new connection is refused.
+3. Otherwise, the new connection is refused, unless its HELLO shows that it may use one of the spare
+   connections for operators (core/replica/serving/connection_table.py).
+
+An operator's connection becomes a spare one instead of being evicted, as long as one is free.
 """
 
 from __future__ import annotations
@@ -56,6 +59,13 @@ Hundreds of maximum-size frames at once would block the loop for longer than an 
 Further clients are paused rather than closed, because that many legitimate clients can arrive
 together after a failover.
 """
+CANDIDATES_MAX = 128
+"""The most connections beyond the limit whose HELLO is awaited. The oldest is refused.
+
+Refused clients keep retrying, so an operator's HELLO must arrive before this many other attempts.
+"""
+CANDIDATE_TIMEOUT_S = 1.0
+"""How long a connection beyond the limit may take to send HELLO."""
 EVICTION_SCAN_MAX = 64
 """The most connections that are examined when choosing one to evict."""
 UNFINISHED_BYTES_MAX = 256 << 20
@@ -168,7 +178,7 @@ class _MemberLink:
 class IncomingLinks:
     """All links that clients and other members have opened to this server.
 
-    - `client_links` holds the link of every admitted client that is still connected.
+    - `client_links` holds the link of every admitted client or candidate that is still connected.
     - `unidentified` holds the links to the peer address that have not sent HELLO, oldest first.
     - Each member has at most one link, which also bounds members' partial frames and descriptors.
     """
@@ -211,7 +221,7 @@ class IncomingLinks:
     def accept_client(self, link: Link) -> Receiver:
         """Admit a client's connection, or send it the reason for refusing it."""
         link.immediate, link.farewell = True, refusal
-        clients, most = self.replica.clients, self.replica.table.limit
+        clients, table = self.replica.clients, self.replica.table
         connection = ClientConnection(link, clients.answers.unflushed, origin_of(link.remote))
         is_local = link.identity is None and self.replica.config.is_embedded
         connection.identity = LOCAL if is_local else link.identity or ""
@@ -219,18 +229,30 @@ class IncomingLinks:
         client = _ClientLink(self, link, connection, self.clock())
         link.on_room = client.on_room
         if self.is_closing:
-            clients.table.refuse(connection, Overloaded("this server is stopping"))
-        elif len(clients.table.connections) >= most and not self._evict_for(connection):
-            clients.table.refuse(connection, Overloaded(f"{most} clients are connected, the limit"))
-        else:
+            table.refuse(connection, Overloaded("this server is stopping"))
+            return client
+        if table.used < table.limit or self._evict_for(connection):
             self.replica.add_connection(connection)
-            self.client_links[client] = None
             self._awaiting_hello.append(client)
-            if connection.needs_token:
-                self.anonymous[client] = None
-                if len(self.anonymous) > ANONYMOUS_MAX:
-                    link.pause_reading()
+        else:
+            table.add_candidate(connection, client.since)
+            self._limit_candidates(client.since)
+        self.client_links[client] = None
+        if connection.needs_token:
+            self.anonymous[client] = None
+            if len(self.anonymous) > ANONYMOUS_MAX:
+                link.pause_reading()
         return client
+
+    def _limit_candidates(self, now: float) -> None:
+        """Refuse the connections beyond the limit that are too many, or too slow to send HELLO."""
+        table = self.replica.table
+        timeout_s = min(CANDIDATE_TIMEOUT_S, self._limits.hello_timeout_s)
+        while table.candidates:
+            oldest, since = next(iter(table.candidates.items()))
+            if len(table.candidates) <= CANDIDATES_MAX and now - since < timeout_s:
+                break
+            table.refuse(oldest, table.full_error())
 
     def release_read_slot(self, client: _ClientLink) -> None:
         """Remove a client from `anonymous`, after its first frame or when its link closes.
@@ -274,6 +296,7 @@ class IncomingLinks:
         self.check_at = now + CHECK_INTERVAL_S
         if self._awaiting_hello:
             self._expire_handshakes(now)
+        self._limit_candidates(now)
         if len(self.anonymous) > ANONYMOUS_MAX:
             self._rotate_anonymous()
         if now >= self._input_check_at:
@@ -299,10 +322,11 @@ class IncomingLinks:
         """
         clients = self.replica.clients
         victim, most = None, clients.table.origins[new_connection.origin] + 1
-        for client in list(islice(self.client_links, EVICTION_SCAN_MAX)):
+        counted = (one for one in self.client_links if clients.table.is_counted(one.connection))
+        for client in list(islice(counted, EVICTION_SCAN_MAX)):
             connection = client.connection
-            if connection not in clients.table.connections:
-                continue  # already closing
+            if clients.table.make_spare(connection):
+                return True
             is_protected = new_connection.needs_token and connection.identity
             if is_protected or self.replica.snapshots.backups.is_saving(connection):
                 self.client_links.move_to_end(client)

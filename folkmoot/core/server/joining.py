@@ -33,14 +33,19 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
-from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.client_frames import (
+    FrameType,
+    decode,
+    encode,
+    hello_frame,
+)
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.levels import PROGRAM, Calls, Levels, level_of
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import ABANDONED_LEVEL
 from folkmoot.core.server.peer import Absence
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import OPERATOR_SUFFIX, NodeId
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
 from folkmoot.transport.tls_hint import with_tls_hint
@@ -330,7 +335,7 @@ async def ask_server(
         with anyio.fail_after(ANSWER_S):
             link = await transport.connect(address, response, frame_bytes_max=RESPONSE_BYTES_MAX)
             try:
-                link.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, ""))
+                link.send(hello_frame(cluster_id, f"a server{OPERATOR_SUFFIX}", ""))
                 link.send(encode(FrameType.ADMIN, 1, operation, arguments))
                 await response.received.wait()
             finally:

@@ -30,7 +30,7 @@ ADMIN_WORK = 100
 """The cost of one admin request, in the work units of serving/backlog.py."""
 _OPERATIONS: Mapping[type, str] = {
     StatusReport: "status history metrics report count_queues queues largest_queues",
-    SessionRequests: "sessions owners lease explain report_loss",
+    SessionRequests: "sessions request_rates owners lease explain report_loss",
     MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
     Upgrade: "finish_upgrade",
@@ -46,7 +46,15 @@ handler's type annotations, as for a state machine's commands.
 _ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
 _CENSORED = frozenset({"status", "history"})
 _UNAUDITED = frozenset(
-    {"sessions", "owners", "lease", "largest_queues", "snapshot_read", "snapshot_end"}
+    {
+        "sessions",
+        "request_rates",
+        "owners",
+        "lease",
+        "largest_queues",
+        "snapshot_read",
+        "snapshot_end",
+    }
 )
 """Read-only operations that tools call repeatedly, and that would flood the audit trail."""
 

@@ -6,13 +6,14 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 import hmac
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated
 
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
-from folkmoot.core.state.contract.signature import INDEX_MAX, Between
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.state.contract.signature import INDEX_MAX, Between, Count
 from folkmoot.core.state.journal import BY_CLIENTS, CLOSED, LossReport
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import for_anybody, needs, operates
@@ -21,6 +22,8 @@ from folkmoot.core.state.sessions.table import Session, hash_secret
 
 SESSIONS_MAX = 1000
 """The maximum number of sessions in a response to `sessions`."""
+RATES_MAX = 8192
+"""The maximum number of sessions in a response to `request_rates`, which must fit in 256 KiB."""
 OWNERS_MAX = 50
 """The maximum number of sessions in a response to `owners`."""
 INSPECTED_MAX, LISTED_MAX = 5000, 200
@@ -36,19 +39,45 @@ class SessionRequests:
     """Answers admin requests about sessions and leases from the applied state."""
 
     def __init__(
-        self, local: LocalMember, outstanding: OutstandingCommands, meter: WorkMeter
+        self,
+        local: LocalMember,
+        outstanding: OutstandingCommands,
+        meter: WorkMeter,
+        table: ConnectionTable | None = None,
     ) -> None:
+        self._table = table or ConnectionTable(0)
         self._local = local
         self._outstanding = outstanding
         self._meter = meter
 
     @operates
     def sessions(
-        self, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
+        self,
+        now: float,
+        limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX,
+        first: Annotated[list[int], Count(SESSIONS_MAX)] | None = None,
     ) -> list[dict[str, object]]:
-        """Return the open sessions with the lowest IDs, at most SESSIONS_MAX."""
+        """Return at most SESSIONS_MAX open sessions: those in `first`, then the lowest IDs."""
         state = self._local.multiplexer
-        return [_row(one, state.time) for one in islice(state.sessions, min(limit, SESSIONS_MAX))]
+        wanted = dict.fromkeys(first or ())
+        found = chain(
+            (one for one in map(state.sessions.get, wanted) if one and not one.is_lease),
+            (one for one in state.sessions if one.id not in wanted),
+        )
+        return [_row(one, state.time) for one in islice(found, min(limit, SESSIONS_MAX))]
+
+    @operates
+    def request_rates(self, now: float) -> list[tuple[int, float, float]]:
+        """Return [session ID, writes per second, reads per second] for this server's clients.
+
+        The busiest RATES_MAX sessions are listed.
+        """
+        rows = [
+            (session_id, one.write_rate.per_second(now), one.read_rate.per_second(now))
+            for session_id, one in self._table.by_session.items()
+        ]
+        self._meter.work += len(rows) // 10
+        return sorted(rows, key=lambda row: -row[1] - row[2])[:RATES_MAX]
 
     @operates
     def owners(

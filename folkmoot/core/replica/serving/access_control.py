@@ -43,7 +43,9 @@ _METRICS_OPERATIONS = ("metrics", "count_queues", "queues")
 UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
 """Empty replacements for the status fields that contain resource names."""
 _SERVER_OPERATIONS = ("status", "history", "join")
-"""The only admin operations that a server's certificate may use on the client port."""
+"""The admin operations that any server's certificate may use on the client port."""
+_MEMBER_OPERATIONS = ("request_rates",)
+"""The further operations that a current member's certificate may use, on behalf of its console."""
 _CERTIFICATE = 8
 """The position of `certificate` among the arguments of a `join` request."""
 _UNAUTHENTICATED = (
@@ -250,7 +252,11 @@ class AccessControl:
 
         The "read" right is checked on the name in the first argument, or on METRICS for metrics.
         """
-        if operation not in _SERVER_OPERATIONS:
+        is_for_console = operation in _MEMBER_OPERATIONS and any(
+            member.certificate == connection.identity
+            for member in self._local.raft.configuration.members.values()
+        )
+        if operation not in _SERVER_OPERATIONS and not is_for_console:
             self.check_client(connection)
         is_joining = operation == "join" and connection.identity.startswith(NODE)
         # A removed member's certificate must not be able to join under a different name.

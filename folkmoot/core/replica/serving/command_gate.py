@@ -100,6 +100,7 @@ class CommandGate:
         operations = decode_operations(body, self._parts_max)
         count = len(operations)
         self._meter.work += count
+        connection.write_rate.add(count, now)
         # `low_water` is the last sequence number whose result the client has acknowledged. Cap it,
         # because the client cannot have results for this frame yet.
         unacknowledged = first + count - 1 - min(low_water, first - 1)

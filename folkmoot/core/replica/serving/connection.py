@@ -22,6 +22,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.serving.read_queue import PendingRead
+from folkmoot.core.replica.serving.request_rate import RequestRate
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
 
 
@@ -113,6 +114,12 @@ class ClientConnection:
     """A LEADER frame that is held back, to be sent together with the next frame."""
     out: list[bytes] = attrs.field(factory=list)
     """The frames that are queued until the next `flush`."""
+    is_operator: bool = attrs.field(default=False, kw_only=True)
+    """Whether the client is an administrator's tool, which may use a spare connection."""
+    write_rate: RequestRate = attrs.field(factory=RequestRate, init=False, repr=False)
+    """The recent commands of the attached session, including rejected ones."""
+    read_rate: RequestRate = attrs.field(factory=RequestRate, init=False, repr=False)
+    """The recent queries of the attached session, except for liveness probes."""
 
     @property
     def has_session(self) -> bool:

@@ -22,7 +22,10 @@ from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.backlog import HANDSHAKE_WORK, WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.types import OPERATOR_SUFFIX
 
+COMMAND_LINE = "folkmoot command line"
+"""The name under which the command line, also of earlier releases, connects without a session."""
 KEEP_ALIVES_PER_S = 2048
 """The budget for the keep-alives of all sessions together, as announced to clients. A client that
 holds a lock or similar grant sends extra keep-alives only within this budget. At this rate,
@@ -81,9 +84,20 @@ class ClientHandshake:
             )
         if connection.greeted:
             raise RemoteProtocolError("received a second HELLO on one connection")
+        connection.is_operator = self._is_operator(connection, announced)
+        self._table.admit(connection)
         connection.greeted = True
         connection.link.frame_bytes_max = SMALL_BYTES_MAX
         connection.put(self._welcome_frame())
+
+    def _is_operator(self, connection: ClientConnection, announced: object) -> bool:
+        """Return whether a client has the name of an operator's tool, and the "admin" right."""
+        name = announced.get("name") if type(announced) is dict else announced
+        return (
+            type(name) is str
+            and (name == COMMAND_LINE or name.endswith(OPERATOR_SUFFIX))
+            and self._access_control.policy.allows(connection.identity, "admin")
+        )
 
     def _welcome_frame(self) -> bytes:
         # Round the session count up to a power of two, so that the cached frame rarely changes.

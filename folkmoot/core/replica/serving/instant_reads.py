@@ -13,6 +13,7 @@ from typing import Any
 
 from folkmoot.core.errors import CommandError, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import (
+    QUESTION_BODY,
     READ,
     READ_RESULTS,
     check_operation,
@@ -95,6 +96,8 @@ class InstantReads:
         if after_sequence > (0 if delivery is None else delivery.session.sequence):
             return False
         answers.send(connection, self._frame(connection, request_id, operations[0], index))
+        if body != QUESTION_BODY:
+            connection.read_rate.add(1, began)
         self._account(connection, began)
         return True
 

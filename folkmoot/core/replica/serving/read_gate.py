@@ -10,6 +10,7 @@ from collections import Counter
 from folkmoot.core.errors import FolkmootError, Overloaded, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
+    QUESTION_BODY,
     READ,
     FrameType,
     check_count,
@@ -72,6 +73,8 @@ class ReadGate:
         if connection.refused_from:
             after_sequence = min(after_sequence, connection.refused_from - 1)
         count = len(operations)
+        if body != QUESTION_BODY:
+            connection.read_rate.add(count, now)
         read = PendingRead(
             connection, request_id, at_least, connection.session_id, after_sequence, body, count
         )

@@ -32,6 +32,7 @@ from folkmoot.core.replica.serving.load_gauge import LoadGauge
 from folkmoot.core.replica.serving.output import ClientOutput
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
+from folkmoot.core.replica.serving.request_rate import RequestRate
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.apply_results import Ended, Opened
@@ -199,6 +200,8 @@ class ClientSessions:
         connection.session_id = session_id
         connection.link.frame_bytes_max = self._local.config.limits.frame_bytes_max
         connection.delivery = delivery
+        now = self._local.clock()
+        connection.write_rate, connection.read_rate = RequestRate(now), RequestRate(now)
         connection.opening = b""
         self._table.by_session[session_id] = connection
 
