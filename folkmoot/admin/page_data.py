@@ -178,8 +178,8 @@ def _member(member: MemberView) -> dict[str, object]:
         page = page._replace(netloc=format_address(host, page.port or 0))
     return member.row() | {
         "page": page.geturl(),
-        "data_bytes": sum(member.storage.get(key, 0) for key in ("size_bytes", "snapshot_bytes")),
-        "sync_ms": member.storage.get("sync_ewma_ms"),
+        "data_bytes": member.storage["size_bytes"] + member.storage["snapshot_bytes"],
+        "sync_ms": member.storage["sync_ewma_ms"],
     }
 
 

@@ -608,7 +608,10 @@ def _(it: ConnectionTable) -> None:
         assert connection in it.connections
     with_session = [one.session_id for one in it.connections if one.session_id]
     assert len(with_session) == len(set(with_session)), "a session is on two connections"
-    assert Counter(one.origin for one in it.connections) == it.origins
+    beyond = {*it.candidates, *it.spares}
+    assert beyond <= it.connections.keys()
+    assert it.spares.isdisjoint(it.candidates)
+    assert Counter(one.origin for one in it.connections if one not in beyond) == it.origins
 
 
 @holds(ClientConnection)

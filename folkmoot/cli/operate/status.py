@@ -261,7 +261,7 @@ class Rate:
 
     def of(self, view: ClusterView, now: float) -> float | None:
         """The rate since the last call; None the first time, and where it is not known."""
-        commit = view.best.get("commit_index")
+        commit = view.best["commit_index"] if view.up else None
         before, self._before = self._before, None if commit is None else (now, int(commit))
         if before is None or self._before is None or now <= before[0]:
             return None
@@ -290,7 +290,7 @@ def render(
 
     best = view.best
     parts: list[tuple[str, str]] = [
-        (f"{best.get('cluster', '?')}", "bold"),
+        (best["cluster"] if view.up else "?", "bold"),
         _headline(view),
         (f"{view.up} of {len(view.members)} up", ""),
     ]
@@ -298,14 +298,15 @@ def render(
         parts.append((f"node {view.leader.node_id} leads term {best['term']}", ""))
     if best.get("epoch"):
         parts.append((f"epoch {best['epoch']}", ""))
-    parts += [(f"{best[key]} {key}", "") for key in ("sessions", "resources") if best]
+    if view.up:
+        parts += [(f"{best['sessions']} sessions", ""), (f"{best['resources']} resources", "")]
     if best.get("leases"):
         parts.append((f"{best['leases']} leases", ""))
     if view.data_in_words:
         parts.append((view.data_in_words, ""))
     if best.get("broken"):
         parts.append((f"{best['broken']} of them broken: {typed('folkmoot ls')}", "bold red"))
-    if any(one.status and one.status.get("differing") for one in view.members):
+    if any(one.reported["differing"] for one in view.members):
         parts.append((f"states differ: {typed('folkmoot doctor')}", "bold red"))
     if commits_per_s is not None:
         parts.append((f"{commits_per_s:,.0f} commits/s", ""))

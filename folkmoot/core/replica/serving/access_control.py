@@ -13,10 +13,11 @@ it answers no request that needs a right until it has caught up with the log onc
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from folkmoot.core.diagnostics.audit import DENIED, Audited
+from folkmoot.core.diagnostics.status import UNNAMED as UNNAMED
 from folkmoot.core.errors import (
     FolkmootError,
     LimitExceeded,
@@ -40,8 +41,6 @@ from folkmoot.core.state.sessions.table import hash_secret
 METRICS = "folkmoot/metrics"
 """A client needs the "read" right on this name to see the metrics."""
 _METRICS_OPERATIONS = ("metrics", "count_queues", "queues")
-UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
-"""Empty replacements for the status fields that contain resource names."""
 _SERVER_OPERATIONS = ("status", "history", "join")
 """The admin operations that any server's certificate may use on the client port."""
 _MEMBER_OPERATIONS = ("request_rates",)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from folkmoot.core.diagnostics.status import ConnectionSection
 from folkmoot.core.errors import FolkmootError, Overloaded, Unavailable
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.replica.serving.connection import ClientConnection
@@ -125,6 +126,6 @@ class ConnectionTable:
             if connection.greeted:
                 self.refuse(connection, Unavailable("the cluster has just formed: connect again"))
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> ConnectionSection:
         """Return this part of the server's status."""
         return {"connections": self.used, "connections_max": self.limit}

@@ -37,6 +37,9 @@ class OwnedItems:
     def __bool__(self) -> bool:
         return bool(self._ones or self._several)
 
+    def __len__(self) -> int:
+        return len(self._ones) + sum(self._left.values())
+
     def add(self, index: int, count: int) -> None:
         """Record that the entry `index` owns `count` new items."""
         if count == 1:

@@ -7,15 +7,19 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode, hello_frame
+from folkmoot.core.replica.serving.connection_table import SPARE_MAX
 from folkmoot.core.server import incoming_links
 from folkmoot.core.server.incoming_links import UNIDENTIFIED_MAX, IncomingLinks
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
+from tests.support import invariants
 from tests.support.core.members import Members
 from tests.support.replica.links import FakeLink
+from tests.support.state.access import World
 
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
+OPERATOR = hello_frame(b"", "ann (operator)", "")
 
 
 class Link(FakeLink):
@@ -97,6 +101,53 @@ def test_where_all_have_sessions_the_newcomer_is_refused_and_nobody_else() -> No
     assert newcomer.reason.startswith("3 clients are connected, the limit")
     assert b"overloaded" in newcomer.writes[-1]
     assert not any(link.closed for link in links)
+
+
+@pytest.mark.parametrize("hello", [OPERATOR, hello_frame(b"", "folkmoot command line", "token")])
+def test_operators_have_spare_connections_that_evict_nobody(hello) -> None:
+    desk = Desk()
+    table = desk.replica.table
+    links = [desk.open_session(number) for number in range(3)]
+    links += [desk.come(hello) for _ in range(SPARE_MAX)]
+    assert desk.come(HELLO).closed
+    assert desk.come(hello).reason.startswith("3 clients are connected, the limit")
+    assert not any(link.closed for link in links)
+    assert table.status()["connections"] == 3
+    table.closed(next(iter(table.spares)))
+    assert desk.come(HELLO).closed
+    assert not desk.come(hello).closed
+    invariants.check(table)
+
+
+def test_an_operator_who_came_before_the_server_was_full_stays() -> None:
+    desk = Desk()
+    links = [desk.come(OPERATOR), *(desk.open_session(number) for number in range(3))]
+    assert desk.come(HELLO).closed
+    assert not any(link.closed for link in links)
+    invariants.check(desk.replica.table)
+
+
+@pytest.mark.parametrize("identity", ["client/root", "client/ann"])
+def test_a_spare_connection_needs_the_admin_right(identity, monkeypatch) -> None:
+    desk = Desk()
+    for number in range(3):
+        desk.open_session(number)
+    desk.replica.multiplexer.sessions.policy = World().mux.sessions.policy
+    monkeypatch.setattr(Link, "identity", identity)
+    assert desk.come(OPERATOR).closed == (identity == "client/ann")
+
+
+def test_silent_connections_beyond_the_limit_are_few_and_brief() -> None:
+    desk = Desk()
+    for number in range(3):
+        desk.open_session(number)
+    silent = [desk.come() for _ in range(incoming_links.CANDIDATES_MAX + 1)]
+    operator = desk.come(OPERATOR)
+    assert [link for link in silent if link.closed] == silent[:2]
+    invariants.check(desk.replica.table)
+    desk.incoming.run_checks(desk.world.now + incoming_links.CANDIDATE_TIMEOUT_S)
+    assert all("the limit" in link.reason for link in silent)
+    assert not operator.closed
 
 
 def test_one_host_does_not_take_all_connections() -> None:
