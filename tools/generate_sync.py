@@ -37,37 +37,42 @@ CLASSES = {
     },
     "Cluster": "folkmoot.api.cluster",
 }
-HELPERS = (
-    "call_here",
-    "call_job",
-    "call_under",
-    "counterpart_of",
-    "exclusive",
-    "Firing",
-    "Term",
-    "Locks",
-    "obtain_any",
-    "release_through",
-    "LockRequest",
-)
 GRANTS = {"Grant", "Term", "Task", "Firing"}
 READERS = {"Watch", "Messages", "Consumer", "StateChanges"}
 VIEWS = {"MapView", "SetView", "ValueView"}
 KEPT = {"Membership", "Registration"}
-HOMES = {
-    **dict.fromkeys([*GRANTS, "Guarded", "Entered", "Locks"], "folkmoot.sync.grant"),
-    **dict.fromkeys(READERS, "folkmoot.sync.reader"),
-    **dict.fromkeys(KEPT, "folkmoot.sync.kept"),
-    **dict.fromkeys(VIEWS, "folkmoot.sync.views"),
-    **dict.fromkeys(["Callback", "Watchable"], "folkmoot.sync.callbacks"),
-    **dict.fromkeys(["Worker", "call_job"], "folkmoot.sync.queue_worker"),
-    "Proxy": "folkmoot.sync.proxy",
-    "Lease": "folkmoot.sync.lease",
-    "Campaign": "folkmoot.sync.campaign",
-    "ResourceHandle": "folkmoot.sync.resource",
-    "HandOver": "folkmoot.sync.hand_over",
-    "Transaction": "folkmoot.sync.transaction",
+SYNC_NAMES = {
+    "callbacks": ["Callback", "Watchable"],
+    "campaign": ["Campaign"],
+    "grants.classes": [*GRANTS, "counterpart_of"],
+    "grants.context_managers": ["Entered", "Guarded", "Locks"],
+    "grants.exclusive": ["exclusive"],
+    "grants.functions": ["call_under"],
+    "grants.obtaining": ["obtain", "obtain_any", "release_through"],
+    "hand_over": ["HandOver", "take_over"],
+    "kept": [*KEPT],
+    "lease": ["Lease", "async_lease"],
+    "map_dict": ["MapDict"],
+    "mutex": ["ClusterWithMutexes"],
+    "proxy": ["Proxy", "queue_call"],
+    "queue_worker": ["Worker", "call_job"],
+    "reader": [*READERS],
+    "resource": ["ResourceHandle"],
+    "runtime.thread": ["is_in_loop"],
+    "special_cases": [
+        "DoubleBarrierBase",
+        "acquire_lock",
+        "hold_lock",
+        "modify_key",
+        "schedule_worker",
+    ],
+    "transaction": ["Transaction"],
+    "views": [*VIEWS],
 }
+"""The hand-written names that generated code may use, by module. Ruff removes unused imports."""
+HOMES = {name: f"folkmoot.sync.{module}" for module, names in SYNC_NAMES.items() for name in names}
+OWN_BASES = {"Cluster": "ClusterWithMutexes", "DoubleBarrier": "DoubleBarrierBase"}
+"""The classes that have a hand-written base class of their own."""
 BASES = {
     "Entered": "Entered",
     "Held": "Proxy",
@@ -88,87 +93,40 @@ LEFT_OUT = {
 }
 """Of `Cluster`."""
 BY_HAND = {
-    "Map.modify": """
-        compute = call_here(function)
-        modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        options = attempts, fence, timeout, keep_unknown, ttl, expires_at
-        return self._run(lambda: modify(key, compute, *options))
-    """,
-    "Election.run": """
-        lead = call_under(self._cluster, function, Term)
-        how: Any = {"value": value, "priority": priority}
-        return self._run(lambda: self._async.run(lead, **how, lease=async_lease(lease)))
-    """,
-    "Election.campaign": """
-        return Campaign(self, value, priority, lease, (on_elected, on_lost))
-    """,
-    "Lock.acquire": """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label, "keep_place": keep_place}
-        ask = lambda: self._async.acquire(**how, lease=async_lease(lease))  # noqa: E731
-        is_simple = lease is None and not keep_place
-        request = LockRequest(self, timeout, ttl, label) if is_simple else None
-        return obtain(self._cluster, Grant, ask, request)
-    """,
-    "Lock.hold": """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
-        make = lambda: self._async.hold(**how, lease=async_lease(lease))  # noqa: E731
-        request = LockRequest(self, timeout, ttl, label) if lease is None else None
-        return Guarded(self._cluster, Grant, make, f"{self!r}.hold()", request)
-    """,
-    "Held.release": """
-        release_through(self, grant)
-    """,
-    "Schedule.run": """
-        job = call_under(self._cluster, function, Firing)
-        how = {"catch_up": catch_up, "overlap": overlap, "ends_on_error": ends_on_error}
-        self._run(lambda: self._async.run(job, **how))
-    """,
-    "Schedule.worker": """
-        slots = self._async._slots(catch_up, overlap)  # noqa: SLF001 - as `worker` does itself
-        return Worker(self, function, (1, ttl, grace), slots, Firing)
-    """,
-    "Queue.run": """
-        job = call_job(self._cluster, function, if_undecodable=True)
-        self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
-    """,
-    "Queue.worker": """
-        return Worker(self, function, (concurrency, ttl, grace))
-    """,
-    "Topic.on_message": """
-        messages = self.subscribe(since=since, buffer=buffer, follow=follow)
-        return Callback(messages, function, timeout)
-    """,
-    "Cluster.locks": """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
-        return Locks(self, lambda cluster: cluster.locks(*names, **how, lease=async_lease(lease)))
-    """,
-    "Cluster.wait_any": """
-        return obtain_any(self, what, timeout)
-    """,
-    "Cluster.hand_over": """
-        return HandOver(self, within, timeout)
-    """,
-    "Cluster.take_over": """
-        return take_over(self, offer, within, timeout)
-    """,
-    "Cluster.transaction": """
-        return Transaction(self, timeout)
-    """,
-    "Cluster.exclusive": """
-        return exclusive(self.lock, name, key, timeout, skip=skip)
-    """,
-    "Cluster.session_remaining": """
-        cluster = self.session().cluster
-        return self.make(cluster.session_remaining)
-    """,
-    "Cluster.stats": """
-        cluster = self.session().cluster
-        return self.make(cluster.stats)
-    """,
-    "Cluster.resource": """
-        return ResourceHandle(self, lambda cluster: cluster.resource(machine, name, config))
-    """,
+    "Cluster.exclusive": "exclusive(self.lock, name, key, timeout, skip=skip)",
+    "Cluster.hand_over": "HandOver(self, within, timeout)",
+    "Cluster.session_remaining": "self.make(self._async.session_remaining)",
+    "Cluster.stats": "self.make(self._async.stats)",
+    "Cluster.take_over": "take_over(self, offer, within, timeout)",
+    "Cluster.transaction": "Transaction(self, timeout)",
+    "Cluster.wait_any": "obtain_any(self, what, timeout)",
+    "Election.campaign": "Campaign(self, value, priority, lease, (on_elected, on_lost))",
+    "Held.release": "release_through(self, grant)",
+    "Lock.acquire": "acquire_lock(self, ...)",
+    "Lock.hold": "hold_lock(self, ...)",
+    "Map.modify": "modify_key(self, ...)",
+    "Queue.worker": "Worker(self, function, (concurrency, ttl, grace))",
+    "Schedule.worker": "schedule_worker(self, ...)",
+    "Topic.on_message": (
+        "Callback(self.subscribe(since=since, buffer=buffer, follow=follow), function, timeout)"
+    ),
 }
+"""The call that implements each method that fits no rule. `...` passes on all arguments unchanged.
+
+Write anything longer than one expression as a function in `folkmoot/sync/special_cases.py`.
+"""
+CONVERSIONS = {
+    "grant": "counterpart_of(grant)",
+    "lease=lease": "lease=async_lease(lease)",
+    "owned=owned": "owned=self._owning(owned)",
+}
+"""The arguments that are converted on their way to any async method."""
+FUNCTION_ADAPTERS = {
+    "Election.run": "call_under(self._cluster, function, Term)",
+    "Queue.run": "call_job(self._cluster, function, if_undecodable=True)",
+    "Schedule.run": "call_under(self._cluster, function, Firing)",
+}
+"""The expression that converts a method's blocking `function` argument to an async function."""
 DIRECT = {
     **dict.fromkeys(["Map.set", "Map.create", "Value.set", "Set.add"], "lease is None"),
     **dict.fromkeys(["Map.delete", "Map.touch", "Map.replace"], "if_value is _UNSET"),
@@ -211,20 +169,6 @@ DICT_HINTS = {
     "setdefault": "m.as_dict().setdefault(key, value)",
     "popitem": "m.as_dict().popitem()",
 }
-ENTERING = """
-    def __enter__(self) -> Self:
-        self._run(self._async.__aenter__)
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._run(lambda: self._async.__aexit__(kind, error, trace), is_interruptible=False)
-"""
-"""For what can be entered by itself, and is not held."""
 WORDS = [
     (r"\b([Aa])n(\s+)(?:(`)async |async\s+(?=context|iterator))", r"\1\2\3"),
     (r"the\s+(block|function)\s+is\s+cancelled", "the grant's `lost` event is set"),
@@ -274,10 +218,7 @@ class Writer:
     def __init__(self) -> None:
         self.imports: dict[str, str] = {
             "tzinfo": "datetime",
-            "Proxy": "folkmoot.sync.proxy",
-            "ClusterWithMutexes": "folkmoot.sync.mutex",
-            "take_over": "folkmoot.sync.hand_over",
-            "async_lease": "folkmoot.sync.lease",
+            **HOMES,
             "instead": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
@@ -318,8 +259,8 @@ class Writer:
         bases = [ast.unparse(base) for base in node.bases]
         own_base = bases[0].partition("[")[0] if bases else ""
         derived = ""
-        if name == "Cluster":
-            base = "ClusterWithMutexes"
+        if name in OWN_BASES:
+            base = OWN_BASES[name]
         elif own_base in CLASSES:
             base = ", ".join(bases)
             alias += "[V]" if "Generic[V]" in bases else ""
@@ -327,7 +268,6 @@ class Writer:
             self.typing.add("cast")
         else:
             kind = BASES[own_base]
-            self.imports[kind] = HOMES.get(kind, "folkmoot.sync.proxy")
             base = f"{kind}[{alias}]"
             if any("Generic" in one for one in bases):
                 base = f"{kind}[{alias}[V]], Generic[V]"
@@ -335,7 +275,6 @@ class Writer:
         family = list(_family(node, module))
         if any(ast.unparse(one) == "Watchable" for owner, _ in family for one in owner.bases):
             base = f"Watchable, {base}"
-            self.need("Watchable", module)
         dunders = {
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
@@ -348,7 +287,6 @@ class Writer:
         ]
         lines += [derived] if derived else []
         if name == "Map":
-            self.imports["MapDict"] = "folkmoot.sync.map_dict"
             lines.append(AS_DICT)
         left_out = LEFT_OUT if name == "Cluster" else {"configuration"}  # for who makes one
         written: set[str] = set()
@@ -360,10 +298,8 @@ class Writer:
                 if method.name[0] != "_" and method.name not in left_out | written
             ]
             written |= {method.name for method in methods}
-            if owner is node and "__aenter__" in written and name != "Cluster":
-                self.typing.add("Self")
-                self.imports["TracebackType"] = "types"
-                lines.append(_indented(textwrap.dedent(ENTERING)))
+            if owner is node and "__aenter__" in written:
+                assert name in OWN_BASES, f"{name} needs a base in OWN_BASES that implements `with`"
         return "\n\n".join(lines)
 
     def write_method(
@@ -391,32 +327,26 @@ class Writer:
                 lines += self.queued(owner, node, returned)
             lines.append("    " + self.body(owner, node, returned))
         else:
+            body = body.replace("...", ", ".join(_arguments(node.args)))
             given = [one.arg for one in (*node.args.args[1:], *node.args.kwonlyargs)]
             ignored = [one for one in given if not re.search(rf"\b{one}\b", body)]
             assert not ignored, f"BY_HAND of {owner}.{node.name} does not pass on {ignored}"
-            self.imports.update(
-                {name: HOMES.get(name, "folkmoot.sync.grant") for name in HELPERS if name in body}
-            )
-            lines += [f"    {line.strip()}" for line in body.strip().splitlines()]
+            lines.append(f"    {body}" if returned == "None" else f"    return {body}")
         return "\n".join(lines)
 
-    def queued(self, owner, node, returned):
-        self.imports["is_in_loop"] = "folkmoot.sync.runtime.thread"
+    def queued(self, owner: str, node: _FUNCTION, returned: str) -> list[str]:
         cluster = "self" if owner == "Cluster" else "self._cluster"
-        call = f"queue_call({cluster}, lambda: self._async.{node.name}({_passed(node.args)}))"
-        self.imports["queue_call"] = "folkmoot.sync.proxy"
+        call = f"queue_call({cluster}, lambda: self._async.{node.name}({_passed(owner, node)}))"
         ending = [call, "return"] if returned == "None" else [f"return {call}"]
         return ["    if is_in_loop():", *(f"        {line}" for line in ending)]
 
     def body(self, owner: str, node: ast.FunctionDef | ast.AsyncFunctionDef, returned: str) -> str:
         kind = returned.partition("[")[0]
-        called = f"{node.name}({_passed(node.args)})"
-        if "counterpart_of(" in called:
-            self.imports["counterpart_of"] = "folkmoot.sync.grant"
+        called = f"{node.name}({_passed(owner, node)})"
         if "property" in [ast.unparse(one) for one in node.decorator_list]:
             return f"return self._async.{node.name}"
         if owner == "Cluster":
-            if kind in CLASSES:
+            if kind in (*CLASSES, "Locks", "ResourceHandle"):
                 return f"return {kind}(self, lambda cluster: cluster.{called})"
             there = f"self.session().cluster.{called}"
             if kind == "Lease":
@@ -429,11 +359,9 @@ class Writer:
             return f"return {kind}({me}, lambda: {there})"
         if kind == "Guarded":
             grant = returned.partition("[")[2][:-1].partition("[")[0]
-            self.imports[grant] = HOMES[grant]
             title = f'f"{{self!r}}.{node.name}()"'
             return f"return Guarded({me}, {grant}, lambda: {there}, {title})"
         if kind in GRANTS:
-            self.imports["obtain"] = "folkmoot.sync.grant"
             return f"return obtain({me}, {kind}, lambda: {there})"
         assert isinstance(node, ast.AsyncFunctionDef), f"no rule for {owner}.{node.name}"
         if (condition := DIRECT.get(f"{owner}.{node.name}")) is not None:
@@ -501,18 +429,22 @@ def _literal(slips: dict[str, str]) -> str:
     return "{" + ", ".join(items) + "}"
 
 
-def _passed(arguments: ast.arguments) -> str:
-    """Return a call's arguments that pass on what a function with these has got."""
-    given = [one.arg for one in [*arguments.posonlyargs, *arguments.args] if one.arg != "self"]
-    given = ["counterpart_of(grant)" if one == "grant" else one for one in given]
-    if arguments.vararg:
-        given.append(f"*{arguments.vararg.arg}")
-    given += [f"{one.arg}={one.arg}" for one in arguments.kwonlyargs]
-    given = ["lease=async_lease(lease)" if one == "lease=lease" else one for one in given]
-    given = ["owned=self._owning(owned)" if one == "owned=owned" else one for one in given]
-    if arguments.kwarg:
-        given.append(f"**{arguments.kwarg.arg}")
-    return ", ".join(given)
+def _arguments(parameters: ast.arguments) -> list[str]:
+    """Return the source of the arguments that forward each parameter except `self`."""
+    given = [one.arg for one in [*parameters.posonlyargs, *parameters.args] if one.arg != "self"]
+    if parameters.vararg:
+        given.append(f"*{parameters.vararg.arg}")
+    given += [f"{one.arg}={one.arg}" for one in parameters.kwonlyargs]
+    if parameters.kwarg:
+        given.append(f"**{parameters.kwarg.arg}")
+    return given
+
+
+def _passed(owner: str, node: _FUNCTION) -> str:
+    """Return the argument list for the async method, with blocking objects converted."""
+    function = FUNCTION_ADAPTERS.get(f"{owner}.{node.name}", "function")
+    conversions = CONVERSIONS | {"function": function}
+    return ", ".join(conversions.get(one, one) for one in _arguments(node.args))
 
 
 def _docstring(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, indent: int) -> str:
@@ -557,10 +489,6 @@ def _formatted(source: str) -> str:
         assert done.returncode == 0, done.stderr + done.stdout
         source = done.stdout
     return source
-
-
-if __name__ == "__main__":
-    TARGET.write_text(Writer().module(), encoding="utf-8")
 
 
 if __name__ == "__main__":

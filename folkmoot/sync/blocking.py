@@ -18,7 +18,8 @@ from folkmoot.sync.resource import ResourceHandle
 if TYPE_CHECKING:
     import folkmoot
     from folkmoot import kit
-    from folkmoot.sync.grant import Grant, Guarded
+    from folkmoot.sync.grants.classes import Grant
+    from folkmoot.sync.grants.context_managers import Guarded
     from folkmoot.sync.reader import Watch
 
 P = TypeVar("P", bound=Proxy)

@@ -21,7 +21,9 @@ from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.background import CAMPAIGN, Background
-from folkmoot.sync.grant import Term, finished_answer, run_under
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.grants.classes import Term
+from folkmoot.sync.grants.functions import finished_answer, run_under
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime import thread
@@ -39,7 +41,7 @@ class _Candidate(Candidacy[election.Term[V]]):
     ) -> None:
         super().__init__(proxy)
         self.blocking_term: Term[V] | None = None
-        self._cluster = proxy._cluster  # noqa: SLF001 - of the same package
+        self._cluster: ClusterBase = proxy.cluster
         self._on_elected, self._on_lost = functions
 
     async def lead(self, counterpart: election.Term[V]) -> None:
@@ -98,7 +100,7 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
                 check_callback(function)
             if inspect.iscoroutinefunction(function):
                 raise UsageError(f"{function!r} is async: folkmoot.sync needs a regular function")
-        super().__init__(proxy._cluster)  # noqa: SLF001 - of the same package
+        super().__init__(proxy.cluster)
         self._options, self._lease, self._functions = (value, priority), lease, functions
         self._proxy, self._creator = proxy, thread.this_process()
         self._unstarted = Candidacy[election.Term[V]](proxy)

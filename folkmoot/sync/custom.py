@@ -21,7 +21,9 @@ from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.watching import callbacks, watch
 from folkmoot.sync.callbacks import Watchable
 from folkmoot.sync.cluster import ClusterBase, Session
-from folkmoot.sync.grant import Entered, Guarded, obtain_all, release_through, thread_grant
+from folkmoot.sync.grants.classes import thread_grant
+from folkmoot.sync.grants.context_managers import Entered, Guarded
+from folkmoot.sync.grants.obtaining import obtain_all, release_through
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Watch

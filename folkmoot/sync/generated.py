@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from datetime import tzinfo
-from types import EllipsisType, TracebackType
-from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from types import EllipsisType
+from typing import Any, Generic, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 
 from folkmoot.api.cluster import Leases, Names, Resources
 from folkmoot.api.explanation import Explanation
@@ -21,7 +21,6 @@ from folkmoot.core.types import Duration, SessionLifetime
 from folkmoot.primitives.base.grant_proxy import HeldChange, HeldDescription
 from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.coordination import barrier as _barrier
-from folkmoot.primitives.coordination import double_barrier as _double_barrier
 from folkmoot.primitives.coordination import election as _election
 from folkmoot.primitives.coordination import group as _group
 from folkmoot.primitives.coordination import latch as _latch
@@ -71,23 +70,11 @@ from folkmoot.primitives.messaging.topic import Message, TopicDescription, Topic
 from folkmoot.primitives.values.encoding import Codec, CodecName
 from folkmoot.sync.callbacks import Callback, Watchable
 from folkmoot.sync.campaign import Campaign
-from folkmoot.sync.grant import (
-    Entered,
-    Firing,
-    Grant,
-    Guarded,
-    LockRequest,
-    Locks,
-    Task,
-    Term,
-    call_here,
-    call_under,
-    counterpart_of,
-    exclusive,
-    obtain,
-    obtain_any,
-    release_through,
-)
+from folkmoot.sync.grants.classes import Firing, Grant, Task, Term, counterpart_of
+from folkmoot.sync.grants.context_managers import Entered, Guarded, Locks
+from folkmoot.sync.grants.exclusive import exclusive
+from folkmoot.sync.grants.functions import call_under
+from folkmoot.sync.grants.obtaining import obtain, obtain_any, release_through
 from folkmoot.sync.hand_over import HandOver, take_over
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease, async_lease
@@ -98,6 +85,13 @@ from folkmoot.sync.queue_worker import Worker, call_job
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.runtime.thread import is_in_loop
+from folkmoot.sync.special_cases import (
+    DoubleBarrierBase,
+    acquire_lock,
+    hold_lock,
+    modify_key,
+    schedule_worker,
+)
 from folkmoot.sync.transaction import Transaction
 from folkmoot.sync.views import MapView, SetView, ValueView
 
@@ -554,10 +548,17 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             UsageError: The function returned a coroutine, or returned `None` for a mutable value
                 such as a list.
         """
-        compute = call_here(function)
-        modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        options = attempts, fence, timeout, keep_unknown, ttl, expires_at
-        return self._run(lambda: modify(key, compute, *options))
+        return modify_key(
+            self,
+            key,
+            function,
+            ttl=ttl,
+            expires_at=expires_at,
+            attempts=attempts,
+            fence=fence,
+            timeout=timeout,
+            keep_unknown=keep_unknown,
+        )
 
     @overload
     def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
@@ -1002,10 +1003,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
         Raises:
             LockLost: The lock was lost before the block ended.
         """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
-        make = lambda: self._async.hold(**how, lease=async_lease(lease))  # noqa: E731
-        request = LockRequest(self, timeout, ttl, label) if lease is None else None
-        return Guarded(self._cluster, Grant, make, f"{self!r}.hold()", request)
+        return hold_lock(self, timeout=timeout, ttl=ttl, label=label, lease=lease)
 
     def acquire(
         self,
@@ -1048,11 +1046,9 @@ class Lock(Watchable, Entered[_lock.Lock]):
             SessionExpired: The session expired while waiting. Nothing is held.
             LimitExceeded: The lock has too many waiters.
         """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label, "keep_place": keep_place}
-        ask = lambda: self._async.acquire(**how, lease=async_lease(lease))  # noqa: E731
-        is_simple = lease is None and not keep_place
-        request = LockRequest(self, timeout, ttl, label) if is_simple else None
-        return obtain(self._cluster, Grant, ask, request)
+        return acquire_lock(
+            self, timeout=timeout, ttl=ttl, label=label, lease=lease, keep_place=keep_place
+        )
 
     def acquire_nowait(self, *, lease: Lease | None = None) -> Grant:
         """Acquire the lock only if it is free.
@@ -1883,9 +1879,14 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         Raises:
             LeaseLost: The lease has ended.
         """
-        lead = call_under(self._cluster, function, Term)
-        how: Any = {"value": value, "priority": priority}
-        return self._run(lambda: self._async.run(lead, **how, lease=async_lease(lease)))
+        return self._run(
+            lambda: self._async.run(
+                call_under(self._cluster, function, Term),
+                value=value,
+                priority=priority,
+                lease=async_lease(lease),
+            )
+        )
 
     def campaign(
         self,
@@ -2428,7 +2429,7 @@ class Barrier(Watchable, Proxy[_barrier.Barrier]):
 
 
 @instead({"await": "barrier.enter()", "async with": "with barrier:"})
-class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
+class DoubleBarrier(Watchable, DoubleBarrierBase):
     """A barrier that makes a fixed number of parties start and finish together.
 
     Create one with `cluster.double_barrier(name, parties=3)` and use `with barrier`. Each thread is
@@ -2493,18 +2494,6 @@ class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
         return Watch(
             self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
         )
-
-    def __enter__(self) -> Self:
-        self._run(self._async.__aenter__)
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._run(lambda: self._async.__aexit__(kind, error, trace), is_interruptible=False)
 
 
 @instead(
@@ -3240,8 +3229,11 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             function: Called with each `Task`. An exception fails the job.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
-        job = call_job(self._cluster, function, if_undecodable=True)
-        self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
+        self._run(
+            lambda: self._async.run(
+                call_job(self._cluster, function, if_undecodable=True), ends_on_error=ends_on_error
+            )
+        )
 
     def worker(
         self,
@@ -3661,9 +3653,14 @@ class Schedule(Proxy[_schedule.Schedule]):
         Raises:
             UsageError: The schedule was created without a cron expression or interval.
         """
-        job = call_under(self._cluster, function, Firing)
-        how = {"catch_up": catch_up, "overlap": overlap, "ends_on_error": ends_on_error}
-        self._run(lambda: self._async.run(job, **how))
+        self._run(
+            lambda: self._async.run(
+                call_under(self._cluster, function, Firing),
+                catch_up=catch_up,
+                overlap=overlap,
+                ends_on_error=ends_on_error,
+            )
+        )
 
     def worker(
         self,
@@ -3699,8 +3696,9 @@ class Schedule(Proxy[_schedule.Schedule]):
         Raises:
             UsageError: The schedule was created without a cron expression or interval.
         """
-        slots = self._async._slots(catch_up, overlap)  # noqa: SLF001 - as `worker` does itself
-        return Worker(self, function, (1, ttl, grace), slots, Firing)
+        return schedule_worker(
+            self, function, catch_up=catch_up, overlap=overlap, ttl=ttl, grace=grace
+        )
 
     def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
         """Return the last occurrence that fired and the current worker.
@@ -4789,8 +4787,9 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         Returns:
             A handle to close, or to use in a `with` block.
         """
-        messages = self.subscribe(since=since, buffer=buffer, follow=follow)
-        return Callback(messages, function, timeout)
+        return Callback(
+            self.subscribe(since=since, buffer=buffer, follow=follow), function, timeout
+        )
 
     def cursor(
         self,
@@ -5407,8 +5406,12 @@ class Cluster(ClusterWithMutexes):
             LockLost: A lock was lost before the block ended.
             UsageError: No names, or too many, were given.
         """
-        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
-        return Locks(self, lambda cluster: cluster.locks(*names, **how, lease=async_lease(lease)))
+        return Locks(
+            self,
+            lambda cluster: cluster.locks(
+                *names, timeout=timeout, ttl=ttl, label=label, lease=async_lease(lease)
+            ),
+        )
 
     def transaction(self, *, timeout: Duration | None = None) -> Transaction:
         """Apply writes to several resources atomically.
@@ -5585,13 +5588,11 @@ class Cluster(ClusterWithMutexes):
         Returns:
             A number of seconds, 0 if there is no session, or infinity with the process lifetime.
         """
-        cluster = self.session().cluster
-        return self.make(cluster.session_remaining)
+        return self.make(self._async.session_remaining)
 
     def stats(self) -> ClientStats:
         """Return this client's request counts, pending operations and grants."""
-        cluster = self.session().cluster
-        return self.make(cluster.stats)
+        return self.make(self._async.stats)
 
     def wait_ready(self, timeout: Duration | None = None) -> None:
         """Wait until the client has a session.

@@ -17,7 +17,8 @@ from folkmoot.primitives.grants import lease as _lease
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.grant import Grant, Guarded
+from folkmoot.sync.grants.classes import Grant
+from folkmoot.sync.grants.context_managers import Guarded
 from folkmoot.sync.proxy import Proxy, queue_call
 from folkmoot.sync.runtime.lost import Lost
 from folkmoot.sync.runtime.statement import unless_left, watched
@@ -175,25 +176,18 @@ class Lease:
 
     def __enter__(self) -> Self:
         undo, grant = unless_left(self), None
-        if self._is_entered():
+        if self._grant is not None and self._grant.is_entered:
             raise UsageError(f"{self!r} is already entered: enter it once, around all its users")
         block = Guarded(self._cluster, Grant, lambda: self._async._guarded(), repr(self))  # noqa: SLF001
         try:
             grant = self._grant = block.obtain()
-            undo.append(grant._abandon)  # noqa: SLF001
-            grant._body.report_to(self._loss())  # noqa: SLF001
-            grant.__enter__()
+            undo.append(grant.abandon)
+            grant.enter_lease(self._loss())
         except BaseException:  # such as Ctrl-C: `__exit__` will not be called
             if grant is not None:
-                grant._abandon()  # noqa: SLF001
+                grant.abandon()
             raise
         return self
-
-    def _is_entered(self) -> bool:
-        grant = self._grant
-        if grant is None or grant._process is not this_process():  # noqa: SLF001
-            return False
-        return grant._body.block is not None  # noqa: SLF001
 
     @watched
     def __exit__(
@@ -202,7 +196,7 @@ class Lease:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._grant is not None and self._is_entered():  # a fork leaves it to its parent
+        if self._grant is not None and self._grant.is_entered:  # a fork leaves it to its parent
             self._grant.__exit__(kind, error, trace)
 
     def __reduce__(self) -> NoReturn:

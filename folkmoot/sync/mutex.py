@@ -27,10 +27,12 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
+from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.custom import blocking_proxy
-from folkmoot.sync.grant import Grant, LockRequest, obtain
+from folkmoot.sync.grants.classes import Grant, counterpart_of
+from folkmoot.sync.grants.obtaining import LockRequest, obtain
 from folkmoot.sync.mutex_hold import Gate, Hold
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime.process import Process
@@ -92,7 +94,7 @@ class Mutex:
         if hold is None or (grant := hold.grant) is None:
             raise NotHeld(f"{self._not_held()}: acquire it before using its grant")
         if not hold.is_block:
-            grant._body.note_use()  # noqa: SLF001
+            grant.note_use()
         return grant
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
@@ -250,8 +252,7 @@ class Mutex:
             if hold.is_block:
                 hold.grant.__enter__()
             else:
-                hold.grant._body.enter_mutex(is_transferable=not self._is_reentrant)  # noqa: SLF001
-                hold.grant._confirm_entry()  # noqa: SLF001
+                hold.grant.enter_mutex(is_transferable=not self._is_reentrant)
                 if self._unrestored:  # the caller has restored it by itself
                     self._unrestored.pop(this_caller(), None)
             hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
@@ -316,7 +317,7 @@ class Mutex:
         if not depth:
             self._forget(hold)
             if (grant := hold.grant) is not None:
-                grant._abandon()  # noqa: SLF001
+                grant.abandon()
                 hold.grant = None
             hold.open_gate()
 
@@ -347,7 +348,7 @@ class Mutex:
         heir = next(heirs, None) or type(cluster)(cluster.session().cluster, Member)
         self._cluster, self._lock = heir, heir._mutex_lock(self.name)  # noqa: SLF001
         if (hold := self._local().hold) is not None and (grant := hold.grant) is not None:
-            claim = grant._body.claim  # noqa: SLF001
+            claim = claim_of(counterpart_of(grant))
             evaluate(partial(member.pass_on, claim, self._lock.cluster.session()))
 
 

@@ -15,7 +15,7 @@ from operator import call
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import GrantLost, NotHeld
 from folkmoot.core.runtime import real_time
-from folkmoot.sync.grant import Grant
+from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.runtime.host import Caller
 
 LONG_WAIT_S = 30.0

@@ -21,7 +21,8 @@ from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot,
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.background import WORKER, Background, Run
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.grant import Grant, Task, call_under, finished_answer
+from folkmoot.sync.grants.classes import Grant, Task
+from folkmoot.sync.grants.functions import call_under, finished_answer
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.statement import unless_left, watched
@@ -72,8 +73,8 @@ class Worker(Background[Pool]):
         if inspect.iscoroutinefunction(function):
             raise UsageError(f"{function!r} is async: folkmoot.sync needs a regular function")
         self._proxy, self._limits, self._new_slot = proxy, Limits.of(*limits), new_slot
-        self._function = call_job(proxy._cluster, function, kind, if_undecodable=False)
-        super().__init__(proxy._cluster)
+        self._function = call_job(proxy.cluster, function, kind, if_undecodable=False)
+        super().__init__(proxy.cluster)
         self._needs_start = WORKER.allows_this_process()
         """Whether to warn if it is dropped now."""
 

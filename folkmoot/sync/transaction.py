@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.grant import Grant
+from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Delivery
@@ -112,7 +112,7 @@ class Transaction:
     ) -> None:
         async def leave() -> None:
             for grant in self._grants if error is None else ():
-                await grant._before_release(present_call().caller)  # noqa: SLF001 - its other half
+                await grant.before_release(present_call().caller)
             await self._async.__aexit__(kind, error, trace)
 
         self._cluster.run(leave)

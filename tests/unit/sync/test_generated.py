@@ -11,12 +11,16 @@ import folkmoot.sync
 from tests.support.sync.threads import COUNTERPARTS
 from tools.generate_sync import TARGET, Writer
 
+OF_GRANTS = {
+    *("lost", "on_lost"),  # a thread is not cancelled
+    *("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use"),
+}
 FOR_THREADS = {
     folkmoot.sync.Cluster: {"mutex", "session", "run", "make", "clean_up"},  # its proxies use four
-    folkmoot.sync.Grant: {"lost", "on_lost"},  # a thread is not cancelled
-    folkmoot.sync.Term: {"lost", "on_lost"},
-    folkmoot.sync.Task: {"lost", "on_lost", "attempt", "id"},  # attributes there
-    folkmoot.sync.Firing: {"lost", "on_lost", "due"},
+    folkmoot.sync.Grant: OF_GRANTS,
+    folkmoot.sync.Term: OF_GRANTS,
+    folkmoot.sync.Task: {*OF_GRANTS, "attempt", "id"},  # attributes there
+    folkmoot.sync.Firing: {*OF_GRANTS, "due"},
     folkmoot.sync.Map: {"as_dict"},
     folkmoot.sync.SortedMap: {"as_dict"},
     folkmoot.sync.CounterMap: {"as_dict"},

@@ -1,0 +1,449 @@
+"""The blocking grant classes: `Grant`, and its subclasses for elections, queues and schedules.
+
+A thread cannot be cancelled, so code under a lost grant keeps running. It learns of the loss in one
+of these ways:
+
+* A call to `folkmoot.sync` inside the grant's block raises `GrantLost`, even one that is already
+  waiting. Releases and some cleanup calls are exempt (see `runtime/call.py`).
+* `grant.check()` raises `GrantLost`, and the event `grant.lost` is set.
+* Leaving the `with` block raises `GrantLost`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
+from weakref import finalize, ref
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import NotHeld, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.coordination import election
+from folkmoot.primitives.grants import guarded_grant as _guarded_grant
+from folkmoot.primitives.grants.guard import Role
+from folkmoot.primitives.grants.guarded_grant import claim_of
+from folkmoot.primitives.grants.lease_claim import retract
+from folkmoot.primitives.messaging import queue, schedule
+from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.direct.calls import borrow
+from folkmoot.sync.direct.locks import DirectRelease
+from folkmoot.sync.grants.holder import Holder
+from folkmoot.sync.runtime.blocks import Block
+from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import (
+    Caller,
+    end_daemon,
+    is_left_behind,
+    present_call,
+    run_later,
+    this_caller,
+    this_process,
+)
+
+if TYPE_CHECKING:
+    from folkmoot.sync.direct.loan import Loan
+
+
+V = TypeVar("V")
+
+
+@internal("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use")
+@instead({"async with": "with grant:", "await": "grant.release()"})
+class Grant:
+    """Ownership of a lock, permits, leadership or a job, with a fencing token.
+
+    `with grant` releases it on exit, and raises `GrantLost` if it was lost. A thread cannot be
+    cancelled, so long-running code should use `check()` or `lost`.
+
+    If you call `queue.run`, `schedule.run` or `election.run` under an outer lock or leadership and
+    that is lost, the running function's `lost` event is set too. `run` raises the loss after the
+    function returns. A queue job is redelivered without using an attempt.
+
+    A grant belongs to no thread, and only code inside its block receives `GrantLost` or a re-entry
+    error. Other requests that the same pool thread serves are unaffected. Folkmoot tells requests
+    apart by their `contextvars` context or `ThreadPoolExecutor` job. If a custom pool leaves a
+    block open between jobs, run each job with `contextvars.copy_context().run()`.
+
+    A forked child does not inherit grants. Leaving an inherited `with` block raises `NotHeld`
+    (`RuntimeError` for a mutex), unless an exception such as `SystemExit` ends it.
+
+    A `with` statement releases the grant after an interrupt such as Ctrl-C. If the interrupt
+    arrives just as an `ExitStack`, a double barrier or `hand_over()` is entered or left, the grant
+    can remain held until the session ends. One that arrives between `hold()` and its `with` causes
+    a harmless "never entered" warning.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterBase,
+        counterpart: _guarded_grant.Grant,
+        _caller: Caller | None = None,
+        _loan: Loan | None = None,
+    ) -> None:
+        self._cluster = cluster
+        self._async = counterpart
+        self._body = Holder(counterpart, _caller or present_call().caller)
+        self._process = self._body.process
+        self._entered: Block | None = None
+        self._loan = _loan
+        """The loan during which it was acquired, if that was on the direct path."""
+        self._forgotten: finalize[..., Any] | None = None
+        if self._body.claim.scope is not None:
+            self._body.claim.handle = ref(self)
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is greater than that of every earlier grant of this resource."""
+        return self._async.token
+
+    @property
+    def part(self) -> int:
+        """The number of permits held for a semaphore, otherwise 1."""
+        return self._async.part
+
+    @property
+    def fence(self) -> tuple[int, int]:
+        """The `(resource ID, token)` pair used when you pass `fence=grant` to a write."""
+        return self._async.fence
+
+    @property
+    def held(self) -> bool:
+        """Whether the grant is still held. The non-raising form of `check()`."""
+        is_held = self._process is this_process() and self._async.held
+        self._body.note_check()
+        return is_held
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set when the grant is lost, but not when it is released.
+
+        It is also set in a forked child, which inherits no grants, and when the program exits while
+        a daemon thread holds the grant.
+        """
+        if self._process is not this_process():
+            gone = Lost()  # without the parent's callbacks
+            gone.set()
+            return gone
+        self._body.claim.handle = None
+        self._body.note_use()
+        return self._body.lost
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Register a callback for when `lost` is set. If it already is, the callback starts now.
+
+        Args:
+            callback: Called without arguments in a new thread. An `async def` runs there in its
+                own asyncio event loop.
+        """
+        try:
+            check_callback(callback, takes_argument=False)
+        except UsageError as error:  # raising would stop programs that never lose a grant
+            loggers.general.warning("%r.on_lost(): %s", self, error)
+        self._body.claim.handle = None
+        self._body.lost.add(callback)
+
+    def check(self) -> None:
+        """Verify that the grant is still held. Does no I/O and is safe in any thread.
+
+        Raises:
+            GrantLost: The grant was lost. The subclass, such as `LockLost`, matches the primitive.
+            NotHeld: The grant was released, or this is a forked child.
+        """
+        if self._process is not this_process():
+            raise NotHeld(f"process {self._process.number} holds {self!r}, and not its fork")
+        try:
+            self._async.check()
+        finally:
+            if self._body.role is Role.MUTEX:
+                self._body.note_check()
+
+    def release(self) -> None:
+        """Release the grant to the next waiter. Idempotent.
+
+        Raises:
+            NotHeld: The grant was already lost, or this is a forked child.
+        """
+        if self._process is not this_process():
+            self.check()
+        if not self._release_directly(self._raise_if_lost):
+            self._cluster.clean_up(partial(self._release, this_caller()))
+
+    def __enter__(self) -> Self:
+        undo = unless_left(self)
+        self.check()
+        if self._body.block is None:  # otherwise `enter` raises, and the open block continues
+            undo.append(self.abandon)
+        self._entered = self._body.enter()
+        self._confirm_entry()
+        return self
+
+    def _confirm_entry(self) -> None:
+        """Leave and raise if a loss, close or hand-over came just before the critical section."""
+        claim = self._body.claim
+        if claim.client.leaving is not None:
+            self._cluster.clean_up(self._body.report_late_entry)
+        if not claim.is_held:
+            self.__exit__(None, None, None)
+            self.check()  # one of the two raises
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            self._body.close_block()
+            if self._process is this_process():
+                if error is not None:
+                    error = _unless_stray(error)
+                body_ended = partial(self._body_ended, self._process.host.local.caller, error)
+                if self._release_directly(body_ended):
+                    self._body.leave()
+                else:
+                    self._cluster.clean_up(body_ended)
+            elif error is None:
+                self.check()  # a fork has run its parent's body
+            if self._forgotten is not None:
+                self._forgotten.detach()
+        except BaseException:  # Ctrl-C, perhaps: nobody leaves it again
+            self.abandon()
+            raise
+
+    def _release_directly(self, then: Callable[[], Awaitable[None]]) -> bool:
+        """Release it on the direct path if possible. `then` runs if the loop has to finish that."""
+        if self._loan is None:
+            return False
+        session, claim = self._cluster._session, self._body.claim  # noqa: SLF001 - of this package
+        loan, self._loan = self._loan, None
+        if borrow(session.lane, session.process, is_cleanup=True) is not loan:
+            return False
+        release = DirectRelease(loan, claim)
+        if not release.run() and release.is_published:
+            self._cluster.clean_up(partial(release.finish, then))
+        return release.is_published
+
+    async def _raise_if_lost(self) -> None:
+        claim = self._body.claim
+        if claim.ending is not None:
+            raise NotHeld(str(claim.error(claim.ending)))
+
+    async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
+        await self.before_release(caller, has_returned=error is None)
+        await self._async.body_ended(error)
+
+    async def _release(self, caller: Caller) -> None:
+        await self.before_release(caller, has_returned=True)
+        await self._async.release()
+
+    # For the rest of `folkmoot.sync`, not for applications. The blocking methods avoid keyword-only
+    # parameters, for which `@instead` would add a wrapper: one more place for Ctrl-C to arrive.
+
+    @property
+    def is_entered(self) -> bool:
+        """Whether the grant's `with` block is open, and was entered in this process."""
+        return self._process is this_process() and self._body.block is not None
+
+    def enter_lease(self, lost: Lost) -> None:
+        """Enter the grant as a lease's `with` block, and report a loss to the lease's event."""
+        self._body.report_to(lost)
+        self.__enter__()
+
+    def enter_mutex(self, is_transferable: bool) -> None:
+        """Begin the critical section of `mutex.acquire()`. Raises if the grant is already lost.
+
+        `is_transferable` is true if a thread other than the acquirer may release the mutex.
+        """
+        self._body.enter_mutex(is_transferable=is_transferable)
+        self._confirm_entry()
+
+    def note_use(self) -> None:
+        """Make close and exit also wait for the calling thread, if this is a transferable mutex."""
+        self._body.note_use()
+
+    async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
+        """This thread is about to say that its work has ended."""
+
+    def abandon(self, was_received: bool = True) -> None:
+        """Release it without waiting, unless it is released already."""
+        self._body.close_block()
+        _end_as_cancelled(self._async, self._process, was_received=was_received)
+        if self._forgotten is not None:  # Python would discard a Ctrl-C that arrives while it runs
+            self._forgotten.detach()
+
+    def __reduce__(self) -> NoReturn:
+        raise _guarded_grant.cannot_be_sent(self)
+
+    def __repr__(self) -> str:
+        return repr(self._async)
+
+
+class Term(Grant, Generic[V]):
+    """The grant for one leadership term."""
+
+    _async: election.Term[V]
+
+    @property
+    def number(self) -> int:
+        """The leader's candidate number."""
+        return self._async.number
+
+    def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
+        """Publish a new value for the leader. Watchers receive `Proclaimed`.
+
+        Args:
+            value: The value that other clients see for the leader.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: The term has ended.
+        """
+        return self._cluster.run(lambda: self._async.proclaim(value, timeout=timeout))
+
+    def resign(self) -> None:
+        """End the term now, like `release()`. The rest of the block runs unguarded."""
+        self.release()
+
+
+class Task(Grant, Generic[V]):
+    """The grant for a job that is being processed.
+
+    `with task` acknowledges the job if the block succeeds. It fails the job if the block raises an
+    `Exception`, or calls `sys.exit()` with a failing code. Ctrl-C, or an exit from a signal
+    handler, puts the job back without counting the attempt.
+
+    While the cluster closes or the program exits, a block that returns is acknowledged only if it
+    has not noticed `lost`. Otherwise it may have stopped halfway, so the job is put back.
+    """
+
+    _async: queue.Task[V]
+
+    @property
+    def id(self) -> int:
+        """The job's ID, as returned by `Queue.put()`."""
+        number: int = self._async.id
+        return number
+
+    @property
+    def attempt(self) -> int:
+        """The number of this delivery, starting at 1."""
+        attempt: int = self._async.attempt
+        return attempt
+
+    @property
+    def value(self) -> V:
+        """The job's value, or an `Undecodable` if it cannot be decoded."""
+        return self._async.value
+
+    def fail(
+        self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
+    ) -> None:
+        """Schedule the job for a retry, or dead-letter it if no attempts remain.
+
+        Args:
+            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
+                each attempt until it reaches one hour.
+            is_hopeless: Dead-letter the job immediately.
+            reason: Text stored with a dead-lettered job, truncated to 200 bytes.
+
+        Raises:
+            NotHeld: The job was already lost.
+        """
+        self._cluster.clean_up(
+            lambda: self._async.fail(delay=delay, is_hopeless=is_hopeless, reason=reason)
+        )
+
+    def put_back(self) -> None:
+        """Return the job for immediate redelivery without counting the attempt."""
+        self._cluster.clean_up(self._async.put_back)
+
+    async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
+        """Record how the job ended: one that knew of a request to stop may have returned halfway.
+
+        If the program is exiting without this thread, put an unfinished job back and end the
+        thread.
+        """
+        task = self._async
+        task._has_returned = has_returned  # noqa: SLF001 - its counterpart
+        task._was_told |= self._body.may_be_aware  # noqa: SLF001
+        if is_left_behind(caller) and self._body.claim.is_held and not task._is_done:  # noqa: SLF001
+            await put_back_and_exit([task])
+
+
+class Firing(Grant):
+    """The grant for one occurrence of a scheduled job."""
+
+    _async: schedule.Firing
+
+    @property
+    def due(self) -> float:
+        """The scheduled time, as a Unix timestamp."""
+        return self._async.due
+
+
+def thread_grant(cluster: ClusterBase, counterpart: Any) -> Grant:
+    """Return the blocking form of an async grant."""
+    if isinstance(counterpart, election.Term):
+        return Term(cluster, counterpart)
+    if isinstance(counterpart, queue.Task):
+        return Task(cluster, counterpart)
+    return Grant(cluster, counterpart)
+
+
+def counterpart_of(grant: Any) -> Any:
+    """Return what the event loop knows a grant by; anything else as it is, to be refused there."""
+    return grant._async if isinstance(grant, Grant) else grant  # noqa: SLF001
+
+
+def release_when_collected(grant: Grant) -> None:
+    """Give back what was obtained for a `with` that is never left: an ExitStack was forgotten."""
+    forgotten = finalize(grant, _end_as_cancelled, grant._async, this_process())  # noqa: SLF001
+    forgotten.atexit = False
+    grant._forgotten = forgotten  # noqa: SLF001
+
+
+async def put_back_and_exit(counterparts: Iterable[_guarded_grant.Grant]) -> None:
+    """Give these back unused, and end the daemon thread."""
+    for counterpart in counterparts:
+        retract(claim_of(counterpart))
+        with suppress(NotHeld):
+            await counterpart.put_back()
+    end_daemon()
+
+
+def _end_as_cancelled(
+    counterpart: _guarded_grant.Grant, process: object, *, was_received: bool = True
+) -> None:
+    """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
+
+    async def drop() -> None:
+        if not was_received:
+            retract(claim_of(counterpart))
+        await counterpart.body_ended(asyncio.CancelledError())
+
+    if process is this_process():  # a fork holds nothing of its parent's
+        run_later(drop)
+
+
+def _unless_stray(error: BaseException) -> BaseException:
+    """Return a block's error, but count a cancellation that `asyncio.run()` leaked as a failure.
+
+    A real cancellation reaches a block only in a running loop, or from anyio, which adds a message.
+    """
+    is_in_loop = asyncio._get_running_loop()  # noqa: SLF001 - the public form raises
+    if isinstance(error, asyncio.CancelledError) and not (error.args or is_in_loop):
+        return RuntimeError("the block raised CancelledError, although nothing had cancelled it")
+    return error

@@ -1,0 +1,212 @@
+"""Context managers that acquire on entry: `lock.hold()`, `cluster.locks()` and `with lock:`."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from operator import attrgetter
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from folkmoot.core.client.blocks import Statements
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
+from folkmoot.primitives.base import grant_proxy as _held
+from folkmoot.primitives.grants import guarded_grant as _guarded_grant
+from folkmoot.primitives.locking import locks
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.grants.classes import (
+    Grant,
+    release_when_collected,
+)
+from folkmoot.sync.grants.obtaining import (
+    LockRequest,
+    obtain,
+    obtain_all,
+)
+from folkmoot.sync.proxy import Proxy
+from folkmoot.sync.runtime.blocks import statement_frame
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import (
+    this_caller,
+    this_process,
+)
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster as AsyncCluster
+
+
+E = TypeVar("E", bound=_held.Entered)
+G = TypeVar("G", bound=Grant)
+
+
+@instead({"async with": "with ... as held:", "await": "with ... as held:"})
+class Guarded(Generic[G]):
+    """A single-use context manager that acquires a grant and guards its block."""
+
+    _on_collection: Callable[[], object] = int
+    """Warns until the object is used. After that it is `int`, a C function with no effect."""
+    # Only C functions: Python would discard a signal handler's exception in a `def __del__`.
+    __del__ = property(attrgetter("_on_collection"))
+
+    def __init__(
+        self,
+        cluster: ClusterBase,
+        kind: Callable[[ClusterBase, Any], G],
+        make: Callable[[], _guarded_grant.Guarded[Any]],
+        title: str,
+        _request: LockRequest | None = None,
+    ) -> None:
+        self._cluster = cluster
+        self._kind = kind
+        self._request = _request
+        self._make: Callable[[], _guarded_grant.Guarded[Any]] | None = make
+        self._title = title
+        self._grant: G | None = None
+        text = f"{title} was never entered, so nothing was guarded: write `with`"
+        self._on_collection = partial(warnings.warn, text, RuntimeWarning)
+
+    def obtain(self) -> G:
+        """Acquire the grant without guarding a block.
+
+        Returns:
+            The grant. You must enter or release it.
+
+        Raises:
+            UsageError: This object was already used.
+        """
+        make, self._make, self._on_collection = self._make, None, int
+        if make is None:
+            raise UsageError(f"{self._title} was entered before: create a new one for each block")
+        self._grant = obtain(self._cluster, self._kind, lambda: make().obtain(), self._request)
+        return self._grant
+
+    def __enter__(self) -> G:
+        undo, grant = unless_left(self), None
+        try:
+            grant = self.obtain()
+            undo.append(grant.abandon)
+            release_when_collected(grant)
+            return grant.__enter__()
+        except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
+            if grant is not None:
+                grant.abandon(was_received=False)
+            raise
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        assert self._grant is not None, f"{self._title} is left and was not entered"
+        self._grant.__exit__(kind, error, trace)
+
+    def __repr__(self) -> str:
+        return self._title
+
+
+class Locks:
+    """Several locks acquired together: `with cluster.locks("a", "b") as held`."""
+
+    def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], locks.Locks]) -> None:
+        make(cluster.session().cluster)  # or it raises, before anything is entered
+        self._cluster = cluster
+        self._make = make
+        self._grants = locks.Grants[Grant]()
+        self._stack = ExitStack()
+
+    def obtain(self) -> locks.Grants[Grant]:
+        """Acquire all the locks without guarding a block. Prefer `with`.
+
+        Returns:
+            The grants, keyed by lock name. You must release each one.
+
+        Raises:
+            LockTimeout: The timeout expired. None of the locks is held.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+        """
+        cluster, make = self._cluster, self._make
+        return obtain_all(cluster, Grant, lambda: make(cluster.session().cluster).obtain())
+
+    def __enter__(self) -> locks.Grants[Grant]:
+        """Wait for all of them, at most for the timeout; return the grants by name."""
+        if self._grants:
+            raise UsageError("these locks were entered before: ask the cluster for them again")
+        unless_left(self).append(self._give_back_all)
+        try:
+            self._grants = self.obtain()
+            with ExitStack() as stack:
+                for grant in self._grants.values():
+                    release_when_collected(grant)
+                    stack.enter_context(grant)
+                self._stack = stack.pop_all()
+        except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
+            for grant in self._grants.values():
+                grant.abandon(was_received=False)
+            raise
+        return self._grants
+
+    def _give_back_all(self) -> None:
+        for grant in self._grants.values():
+            grant.abandon()
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._stack.__exit__(kind, error, trace)
+
+
+class Entered(Proxy[E]):
+    """What can be entered by itself, with `with lock:`."""
+
+    def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], E]) -> None:
+        super().__init__(cluster, make)
+        self._statements = Statements[object]()
+        self._held: dict[object, Grant] = {}
+        """The grants of its open `with` statements, by claim."""
+
+    def __enter__(self) -> Grant:
+        undo, frame = unless_left(self), statement_frame()
+        request = LockRequest(self)
+        grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain(), request)
+        claim = grant._body.claim  # noqa: SLF001 - of this module
+        try:
+            undo.append(lambda: self._undo_enter(claim, grant))
+            self._held[claim] = grant
+            self._statements.add(claim, frame)
+            return grant.__enter__()
+        except BaseException:
+            self._undo_enter(claim, grant)
+            raise
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        frame = statement_frame()
+        claim = self._statements.take_only(frame)
+        if claim is None:
+            blocks = this_process().blocks.enclosing(this_caller())
+            claim = self._statements.take(frame, [one.subject for one in blocks])
+        if claim is None:
+            raise UsageError(
+                f"{self!r} has {len(self._held)} open blocks, and this code entered none of them: "
+                "enter and leave the object that its hold() returns"
+            )
+        self._held.pop(claim).__exit__(kind, error, trace)
+
+    def _undo_enter(self, claim: object, grant: Grant) -> None:
+        self._statements.discard(claim)
+        self._held.pop(claim, None)
+        grant.abandon()
