@@ -225,22 +225,19 @@ def explain(options: Options, name: str, token: int | None) -> int:
     the events since its last compaction. For older events, run `folkmoot log replay DIR explain
     NAME` on its data directory, if necessary with --until. The server may be running.
 
-    The history also shows why a group member or an owned key disappeared.
+    The history also shows why a group member or an owned key disappeared, and each bulk deletion
+    with its client, count and log index.
     """
-    import shlex
-
     import attrs
 
     from folkmoot.api.explanation import clock
     from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.contents.explain_hints import hints
 
     async def use(cluster: Cluster) -> int:
         found = await cluster.explain(name, timeout=options.timeout)
-        if found.since and options.past is None:
-            options.notice(
-                f"this server knows events since {clock(found.since)}: for earlier ones, run "
-                f"`folkmoot log replay DIR explain {shlex.quote(name)}` on its data directory"
-            )
+        for hint in hints(options, found):
+            options.notice(hint)
         if found.type is None and not found.happenings:
             raise Absent(f"there is no resource {name!r}, and no history for that name")
         if token is not None:

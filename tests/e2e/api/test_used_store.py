@@ -156,7 +156,7 @@ def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, t
     with folkmoot.sync.open(url) as cluster, cluster.lock("early"):
         assert storage(cluster)["first_index"] > before + 400
         assert cli(["log", "replay", data, "--until", before, "get", "stock", "pears"]).out == "5\n"
-        assert "log replay DIR explain early" in cli(["--url", url, "explain", "early"]).err
+        assert f"log replay {data} explain early" in cli(["--url", url, "explain", "early"]).err
         assert cli(["log", "replay", data, "explain", "early"]).out.count("granted") == 2
         rows = [
             *map(json.loads, cli(["log", "inspect", data, "--entries", "--json"]).out.splitlines())

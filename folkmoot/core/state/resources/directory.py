@@ -192,8 +192,7 @@ class Directory(ResourceTable, LeaseCommands):
             if 0 < ahead <= AHEAD_MAX or resource.fault is not None:
                 return max(ahead, 1)
         context.publish_for(resource, sorted(resource.sessions), "deleted")
-        context.note_for(resource, "deleted", context.session)
-        context.audit("deleted", name=resource.name)
+        context.note_resource_deleted(resource)
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource_id)
         context.budget.count_work(self._deadlines.count(resource_id))
