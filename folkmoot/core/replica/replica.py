@@ -322,7 +322,7 @@ class Replica:
         self.report = StatusReport(
             local, sections, self.counts, self.timings, self.reads, self.outstanding, meter
         )
-        self.session_requests = SessionRequests(local, self.outstanding, meter)
+        self.session_requests = SessionRequests(local, self.outstanding, meter, self.table)
         parts = self.report, self.session_requests, self.member_requests, self.upgrade
         return AdminRequests(parts, snapshots.backups, self.access_control, read_gate, meter)
 
