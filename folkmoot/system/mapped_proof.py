@@ -4,6 +4,10 @@ The lock is kept alive only by a memory mapping that children do not inherit. Un
 held through a descriptor, it therefore neither passes to a fork nor ends when other code closes
 descriptors.
 
+On overlayfs, a mapping may refer only to the underlying file, and then keeps no lock. The proof
+keeps its descriptor open there. A fork made by C code then delays the end of a killed process's
+proof, and code that closes the descriptor can end the proof early.
+
 A second lock, on the data directory itself, records which file holds the first. It decides only if
 that file was deleted or replaced.
 """
@@ -17,7 +21,7 @@ from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Any
 
-from folkmoot.system import disk, locks
+from folkmoot.system import disk, locks, volumes
 from folkmoot.system.processes import at_fork
 
 PROOF_FILE = ".shared/PROCESSES"
@@ -34,39 +38,48 @@ class ProcessProof:
         """Raises OSError if the system or the directory does not allow it."""
         self._pid = os.getpid()
         self._address: int | None = None
+        self._file: int | None = None
+        """The descriptor that holds the lock, if the mapping cannot."""
         self._directory: int | None = locks.open_for_byte_locks(root)
         _HELD.add(self)
         try:
-            self._acquire(self._directory, _start_of(secret_hash))
+            self._acquire(root, self._directory, _start_of(secret_hash))
         except BaseException:
             self.release()
             raise
 
-    def _acquire(self, directory: int, start: int) -> None:
-        flags = os.O_RDONLY | os.O_CREAT | disk.NO_FOLLOW
-        file = os.open(PROOF_FILE, flags, 0o600, dir_fd=directory)
+    def _acquire(self, root: str, directory: int, start: int) -> None:
+        file = _open_locked(directory, start)
         try:
-            locks.lock_byte(file, start)
             self._address = _pin(file)
             recorded = start + _offset_of(file)
         finally:
             os.close(file)
-        with ExitStack() as stack:
-            probe = _open_file(stack, directory)
-            if probe is None or _locked_byte(probe, start) is None:
-                raise OSError(errno.ENOLCK, "a memory mapping does not keep a file lock here")
+        # The probe alone could be misled by a child that another thread has just forked, whose
+        # copy of the descriptor keeps the lock until it calls `exec`.
+        if volumes.file_system(root) == "overlay" or not _is_visible(directory, start):
+            self._file = _open_locked(directory, start)
+            recorded = start + _offset_of(self._file)
+            if not _is_visible(directory, start):
+                raise OSError(errno.ENOLCK, f"a lock on {PROOF_FILE} has no effect")
         locks.lock_byte(directory, recorded)
 
     def release(self) -> None:
-        """End the proof. Idempotent. A forked child only closes its copy of the descriptor."""
+        """End the proof. Idempotent. A forked child only closes its copies of the descriptors."""
         directory, self._directory = self._directory, None
+        file, self._file = self._file, None
         address, self._address = self._address, None
         _HELD.discard(self)
-        if address is not None and self._pid == os.getpid():
-            _libc().munmap(address, 1)
-        if directory is not None:
-            with suppress(OSError):
-                os.close(directory)
+        if self._pid == os.getpid():
+            if address is not None:
+                _libc().munmap(address, 1)
+            if file is not None:
+                with suppress(OSError):
+                    locks.unlock_bytes(file)  # a fork made by C code may still have a copy
+        for descriptor in file, directory:
+            if descriptor is not None:
+                with suppress(OSError):
+                    os.close(descriptor)
 
 
 class ProofReader:
@@ -95,6 +108,24 @@ def _is_held(directory: int, file: int | None, start: int) -> bool:
     # A fork may have inherited this lock, so it counts only if it names another file.
     recorded = _locked_byte(directory, start)
     return recorded is not None and (file is None or recorded != start + _offset_of(file))
+
+
+def _open_locked(directory: int, start: int) -> int:
+    """Open or create the proof file, lock its byte at `start`, and return the descriptor."""
+    file = os.open(PROOF_FILE, os.O_RDONLY | os.O_CREAT | disk.NO_FOLLOW, 0o600, dir_fd=directory)
+    try:
+        locks.lock_byte(file, start)
+    except BaseException:
+        os.close(file)
+        raise
+    return file
+
+
+def _is_visible(directory: int, start: int) -> bool:
+    """Whether a server that opens the proof file would find the lock at `start`."""
+    with ExitStack() as stack:
+        probe = _open_file(stack, directory)
+        return probe is not None and _locked_byte(probe, start) is not None
 
 
 def _open_file(stack: ExitStack, directory: int) -> int | None:

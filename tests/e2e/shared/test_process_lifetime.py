@@ -13,7 +13,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.core.state.resources.directory import Directory
-from folkmoot.system import file_proof
+from folkmoot.system import file_proof, volumes
 from folkmoot.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
@@ -68,8 +68,9 @@ def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
         holder.send_signal(signal.SIGCONT)
         assert still_holds(holder, 'cluster.map("m").set("k", 1, fence=held)')
 
-        # Only the proof of Linux can tell a process from a fork that ran no hooks.
-        forker = "os" if PROOF_FILE == file_proof.PROOF_FILE else "ctypes.PyDLL(None)"
+        # Only a proof that a mapping holds can tell a process from a fork that ran no hooks.
+        is_overlay = volumes.file_system(shared.path) == "overlay"
+        forker = "os" if is_overlay or PROOF_FILE == file_proof.PROOF_FILE else "ctypes.PyDLL(None)"
         assert still_holds(holder, f"{forker}.fork() or (os.read(0, 1), os._exit(0))")
         holder.kill()
         assert can_lock(cluster)

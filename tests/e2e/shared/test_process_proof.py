@@ -1,11 +1,13 @@
 """The file locks that prove that a process is running."""
 
+import os
 import shutil
 import subprocess
 import sys
 
 import pytest
 
+from folkmoot.system import mapped_proof, volumes
 from folkmoot.system.process_proof import PROOF_FILE, ProcessProof, ProofReader
 from tests.support.polling import wait_until
 
@@ -57,6 +59,15 @@ def test_a_proof_survives_the_deletion_and_replacement_of_its_file(root, proof):
     assert running(root) == set()
 
 
+def test_a_proof_keeps_a_descriptor_where_a_mapping_keeps_no_lock(root, monkeypatch):
+    monkeypatch.setattr(mapped_proof, "_pin", lambda file: None)
+    proof = ProcessProof(str(root), MINE)
+    assert running(root) == {MINE}
+    with open(os.dup(proof._file)):  # as a fork made by C code would have
+        proof.release()
+        assert running(root) == set()
+
+
 def test_a_reader_draws_no_conclusion_from_another_directory(root, proof):
     reader = ProofReader(root)
     root.rename(root.with_name("moved"))
@@ -75,6 +86,8 @@ def test_a_reader_draws_no_conclusion_from_another_directory(root, proof):
     ],
 )
 def test_a_proof_lasts_exactly_as_long_as_its_process(root, action):
+    if volumes.file_system(root) == "overlay" and not action.startswith("os.fork"):
+        pytest.skip("on overlayfs, a descriptor holds the proof: see docs/shared.md")
     command = [sys.executable, "-c", PROVER, root, action]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout.readline() == b"ready\n"
