@@ -7,31 +7,59 @@ from pathlib import Path
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.storage.layout import is_data_directory
-from folkmoot.shared.layout import Layout
+from folkmoot.shared.layout import SUBDIRECTORY, Layout
 from folkmoot.system import disk, ownership, volumes
 
 
 def validate(root: str) -> None:
-    """Raise StorageError unless this process can share `root`, or create it. Changes nothing."""
+    """Raise StorageError unless this process can share `root`, or create it. Changes nothing.
+
+    A remedy must never send only this process to another path, where it would get separate locks.
+    """
     path = Path(os.path.realpath(root))
     nearest = next(one for one in (path, *path.parents) if os.path.exists(one))
     if not nearest.is_dir():
-        problem = f"{nearest} is not a directory; choose another path"
+        problem = f"{nearest} is not a directory; check the path"
     elif (kind := volumes.file_system(nearest)) in volumes.UNSHAREABLE:
         problem = (
-            f"it is on a network file system ({kind}); use a local disk, or run `folkmoot server` "
-            "and connect with folkmoot://HOST"
+            f"it is on a network file system ({kind}); run `folkmoot server` on one host and "
+            "connect every process with folkmoot://HOST, or, if they all run on this host, move "
+            "the directory to a local disk"
         )
     elif nearest == path and (owner := ownership.other_owner(path)):
         problem = (
-            f"it belongs to {owner}, and this process runs as {ownership.current_user()}; run as "
-            f"the owner, or use a new subdirectory, such as shared://{Path(root, 'folkmoot')}"
+            f"it belongs to {owner}, and this process runs as {ownership.current_user()}; "
+            f"{_advice_for_other_user(path)}"
         )
-    elif not ownership.can_write_in(nearest):
-        problem = f"{nearest} is read-only for this process; choose a writable directory"
-    else:
+    elif ownership.can_write_in(nearest):
         return
+    elif volumes.is_read_only(nearest):
+        problem = (
+            f"{nearest} is on a read-only mount; mount it read-write, or under systemd name it in "
+            "StateDirectory= or ReadWritePaths="
+        )
+    else:
+        advice = ownership.permission_advice(nearest, path)
+        problem = f"{nearest} is read-only for this process; {advice}"
     raise StorageError(f"cannot share {root}: {problem}")
+
+
+def _advice_for_other_user(path: Path) -> str:
+    """Return the remedy for a process that does not own the existing directory `path`."""
+    try:
+        names = set(os.listdir(path)) - {"lost+found"}
+        may_be_store = SUBDIRECTORY in names or has_data(str(path))
+    except OSError:
+        names, may_be_store = set(), True
+    # Root can also write in a service's private directory, which that service will use itself.
+    if not may_be_store and ownership.can_write_in(path) and not ownership.is_root():
+        return (
+            "run as the owner, or use the same subdirectory in every process, such as "
+            f"shared://{path / 'folkmoot'}"
+        )
+    if names and not may_be_store:
+        return "it holds other files and no Folkmoot data, so check the path, or run as the owner"
+    return f"run as the owner, or, if the owner is wrong, {ownership.transfer_advice(path)}"
 
 
 def has_data(root: str) -> bool:

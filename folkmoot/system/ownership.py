@@ -25,6 +25,11 @@ def current_user() -> str:
     return f"uid {os.geteuid()}"
 
 
+def is_root() -> bool:
+    """Whether this process runs as root, whom file permissions do not restrict."""
+    return sys.platform != "win32" and os.geteuid() == 0
+
+
 def other_owner(path: disk.StrPath) -> str | None:
     """Name the owner of a file, unless that is this process's user."""
     if sys.platform == "win32":
@@ -139,7 +144,17 @@ def permission_advice(denied: Path, root: Path) -> str:
     problem = f"{nearest} belongs to uid {owner}, and this process runs as uid {me}"
     if is_inside:
         return f"{problem}: run as that user, or run `chown -R {me} {where}` as root"
-    return f"{problem}: choose a directory that uid {me} can write to"
+    if not os.access(nearest, os.X_OK, effective_ids=True):  # `root` may exist, and be in use
+        return f"{problem}: run as that user, or give uid {me} access to {nearest}"
+    create = f"install -d -o {me} {shlex.quote(str(root))}"
+    return f"{problem}: run as that user, or create the directory with `{create}` as root"
+
+
+def transfer_advice(directory: Path) -> str:
+    """Explain how to make this process's user the owner of a directory and its contents."""
+    if sys.platform == "win32":
+        return f'run `takeown /r /f "{directory}"` as an administrator'
+    return f"run `chown -R {os.geteuid()} {shlex.quote(str(directory))}` as root"
 
 
 def secret_advice(denied: Path) -> str:

@@ -75,7 +75,11 @@ def check_peer(sock: socket.socket) -> int:
     packed = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     pid, uid, _ = _CREDENTIALS.unpack(packed)
     if uid != os.geteuid():
-        raise PermissionError(errno.EACCES, f"the peer runs as uid {uid}, not {os.geteuid()}")
+        raise PermissionError(
+            errno.EACCES,
+            f"the peer runs as uid {uid}, not {os.geteuid()}: run both as one user (systemd units "
+            "need the same User=, even with DynamicUser=yes)",
+        )
     return int(pid)
 
 

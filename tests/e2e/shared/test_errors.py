@@ -55,6 +55,29 @@ def test_an_unsuitable_environment(shared, monkeypatch, tmp_path, problem):
     assert not list(shared.path.iterdir())
 
 
+@pytest.mark.parametrize(
+    ("content", "is_root", "has_access", "below", "advice"),
+    [
+        (".shared", False, True, "", "run as the owner, or, if"),  # a store that is in use
+        ("", True, True, "", "run as the owner, or, if"),  # root, before the service has started
+        ("lost+found", False, False, "", "chown -R"),  # a new volume
+        ("other", False, False, "", "check the path"),
+        ("", False, False, "data", "run as that user"),  # the store may be out of sight
+        ("other", False, True, "", "same subdirectory in every process"),
+    ],
+)
+def test_another_user_is_not_sent_to_separate_locks(
+    shared, monkeypatch, content, is_root, has_access, below, advice
+):
+    (shared.path / content).mkdir(parents=True)
+    monkeypatch.setattr("folkmoot.system.ownership.is_root", lambda: is_root)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    monkeypatch.setattr(os, "access", lambda *_, **__: has_access)
+    with pytest.raises(folkmoot.StorageError, match=advice) as caught:
+        folkmoot.sync.open(f"{shared.url}/{below}").start()
+    assert ("shared://" in str(caught.value)) == ("subdirectory" in advice)
+
+
 @pytest.mark.parametrize("module", ["__main__", "missing_module"])
 def test_a_machine_that_cannot_be_imported(shared, module):
     machine = type("Local", (Tally,), {"__module__": module})
