@@ -48,6 +48,14 @@ def _mounts() -> list[tuple[str, str]]:
     return found
 
 
+def temporary_directory_of(path: Path) -> Path | None:
+    """Return the temporary directory that contains the resolved `path`, if there is one."""
+    # `tempfile.gettempdir` returns only one of these, and falls back to the working directory.
+    usual = "/tmp", "/var/tmp"  # noqa: S108 - nothing is created
+    names = filter(None, (*usual, *map(os.environ.get, ("TMPDIR", "TEMP", "TMP"))))
+    return next(filter(path.is_relative_to, (Path(name).resolve() for name in names)), None)
+
+
 def is_read_only(path: Path) -> bool:
     """Whether the file system is known to be mounted read-only."""
     if sys.platform == "win32":

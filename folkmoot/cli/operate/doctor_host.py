@@ -73,6 +73,16 @@ def examine(
     yield from _run(tests, config)
 
 
+def examine_shared(root: str) -> Iterator[Finding]:
+    """Yield the findings about the disk of a `shared://` directory whose server has responded.
+
+    None is critical. The server reports whether it can store writes, and it has no election that a
+    slow disk could lose.
+    """
+    for found in _run({"data directory": _volume}, NodeConfig(data_dir=root)):
+        yield found._replace(state=State.WARNING) if found.state is State.CRITICAL else found
+
+
 def obstacles(config: NodeConfig, status: Mapping[str, Any]) -> list[Finding]:
     """Return only the findings that would prevent a start, after the running server has stopped."""
     tests: _Tests = {
@@ -186,7 +196,19 @@ def _stored_files(directory: Path) -> Iterator[Path]:
 
 def _disk(config: NodeConfig) -> Iterator[Finding]:
     yield from _directory(config)
-    place = _writable(Path(config.data_dir or "").resolve())
+    yield from _volume(config)
+
+
+def _volume(config: NodeConfig) -> Iterator[Finding]:
+    wanted = Path(config.data_dir or "").resolve()
+    if temporary := volumes.temporary_directory_of(wanted):
+        advice = (
+            "The system may delete files there, by age or at a reboot. Stop every process that "
+            "uses the data, and move it to a permanent directory."
+        )
+        text = f"{wanted} is in the temporary directory {temporary}"
+        yield judged("location", text, advice, warns=True)
+    place = _writable(wanted)
     yield diagnosis.of_file_system(volumes.file_system(place))
     yield diagnosis.of_space(shutil.disk_usage(place).free, config.storage.reserve_bytes)
     times_ms: list[float] = []
