@@ -6,9 +6,9 @@ for looking at clusters that may be in trouble.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import anyio
 
@@ -28,6 +28,9 @@ from folkmoot.views.members import ClusterView, MemberView, merge, newness
 STATUS_TIMEOUT_S = 2.0
 """Without --timeout, a member that has not responded by then counts as down."""
 _RETRY_S = 0.25
+_UNREPEATABLE = frozenset({"transfer_leader", "remove_member", "promote_member", "demote_member"})
+"""The operations whose repetition could fail because the first attempt has succeeded."""
+_T = TypeVar("_T")
 
 
 async def ask(
@@ -38,12 +41,28 @@ async def ask(
     Raises ConnectionLost naming the address, RemoteProtocolError for what is no folkmoot server,
     and what the server itself answered with.
     """
-    try:
-        with anyio.fail_after(timeout_s):
-            async with conversation(address, timeout_s=timeout_s, who=who) as talk:
-                return await talk.ask(operation, *arguments)
-    except TimeoutError:
-        raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+
+    async def attempt() -> object:
+        try:
+            with anyio.fail_after(timeout_s):
+                async with conversation(address, timeout_s=timeout_s, who=who) as talk:
+                    return await talk.ask(operation, *arguments)
+        except TimeoutError:
+            raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+
+    return await (attempt() if operation in _UNREPEATABLE else across_servers(address, attempt))
+
+
+async def across_servers(address: str, attempt: Callable[[], Awaitable[_T]]) -> _T:
+    """Run `attempt`. On `shared://`, run it again if the server changes meanwhile.
+
+    That is routine there: a background server exits with the service or container that started it.
+    """
+    if (root := shared_path(address)) is None:
+        return await attempt()
+    from folkmoot.cli.common import shared_directory
+
+    return await shared_directory.repeat_on_next_server(root, attempt)
 
 
 async def ask_member(
@@ -60,11 +79,27 @@ async def ask_member(
 
 def best_informed(view: ClusterView, timeout_s: float) -> AbstractAsyncContextManager[Conversation]:
     """Open a conversation with the leader, or else with the member that has applied the most."""
-    member = view.leader or max(
-        view.members, key=lambda one: one.status["applied_index"] if one.status else -1
-    )
+    member = _best_informed(view)
     who = Expected(member.cluster_id)
     return conversation(member.address_from_here, timeout_s=timeout_s, who=who)
+
+
+async def ask_best_informed(
+    view: ClusterView, timeout_s: float, questions: Callable[[Conversation], Awaitable[_T]]
+) -> _T:
+    """Run `questions` with `best_informed`. They start again if a `shared://` server changes."""
+
+    async def attempt() -> _T:
+        async with best_informed(view, timeout_s) as talk:
+            return await questions(talk)
+
+    return await across_servers(_best_informed(view).address_from_here, attempt)
+
+
+def _best_informed(view: ClusterView) -> MemberView:
+    return view.leader or max(
+        view.members, key=lambda one: one.status["applied_index"] if one.status else -1
+    )
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:

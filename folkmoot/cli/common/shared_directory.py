@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar
 
 import anyio
 import click
@@ -14,8 +16,11 @@ from folkmoot.shared import directory
 from folkmoot.shared.attachment import Attachment
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
-from folkmoot.system import endpoint
+from folkmoot.system import endpoint, locks
 
+_T = TypeVar("_T")
+_REPEATS_MAX = 4
+"""Bounds the repeats of a request that itself ends each server, as by exhausting its memory."""
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
     | {"import", "advance", "ids next", "create"}
@@ -40,13 +45,40 @@ def check_exists(root: str) -> None:
 
 async def keep_serving(root: str) -> None:
     """Keep a server running until the current command ends."""
-    context, key = click.get_current_context(), f"folkmoot.shared:{root}"
+    context, key = click.get_current_context(), _key(root)
     if key not in context.meta:
         check_exists(root)
         attachment = context.meta[key] = Attachment(root)
         context.call_on_close(lambda: anyio.run(attachment.detach))
     with anyio.CancelScope() as waiting:
         await context.meta[key].ensure_server(on_silence=waiting.cancel)
+
+
+def _key(root: str) -> str:
+    return f"folkmoot.shared:{root}"
+
+
+async def repeat_on_next_server(root: str, attempt: Callable[[], Awaitable[_T]]) -> _T:
+    """Run `attempt`, and run it again if it lost its connection because the server changed."""
+    for _ in range(_REPEATS_MAX):
+        server = _server_identity(root)
+        try:
+            return await attempt()
+        except ConnectionLost as error:
+            if isinstance(error.__context__, TimeoutError):  # the command's time is used up
+                raise
+            await keep_serving(root)
+            if _server_identity(root) == server:
+                raise
+    return await attempt()
+
+
+def _server_identity(root: str) -> tuple[int, int] | None:
+    """Identify the latest server by its socket. Process IDs can repeat in other containers."""
+    with suppress(OSError):
+        status = os.stat(Layout(root).control)
+        return status.st_ino, status.st_mtime_ns
+    return None
 
 
 async def connect(root: str) -> SocketStream:
@@ -79,12 +111,25 @@ async def describe_server(root: str, timeout_s: float) -> dict[str, object]:
     check_exists(root)
     layout = Layout(root)
     with anyio.move_on_after(timeout_s):
-        while layout.has_server():
+        while layout.has_server() or _has_clients(layout):  # a client starts the next server
             if (server := await query(layout)) is not None and not server.stopping:
                 return {"pid": server.pid, "background": server.background}
+            if _key(root) in click.get_current_context().meta:  # this command is such a client
+                await keep_serving(root)
             await anyio.sleep(0.05)
         raise ConnectionLost(f"no process has shared://{root} open, so no server is running")
+    if not layout.has_server():
+        raise ConnectionLost(
+            f"the processes that have shared://{root} open have not started a server within "
+            f"{timeout_s:g} s: check that they are not paused, and read {layout.log}"
+        )
     raise ConnectionLost(
         f"the server for shared://{root} did not answer within {timeout_s:g} s: check the process "
         f"named in {root}/LOCK"
     )
+
+
+def _has_clients(layout: Layout) -> bool:
+    with suppress(OSError), open(layout.users.path, "r+b", buffering=0) as users:
+        return not locks.try_lock(users.fileno())
+    return False

@@ -93,7 +93,11 @@ class _Directory:
 
     async def unix_s(self) -> float:
         """Return the server's time of day, by which tokens expire."""
-        status = await self._cluster.client.admin("status", timeout=self._timeout_s)
+        from folkmoot.core.client.deadline import Deadline, Retry
+
+        client, left = self._cluster.client, Deadline(self._timeout_s)
+        retry = Retry(client, left, is_established=False)  # the connection may be lost meanwhile
+        status = await retry.run(lambda: client.admin("status", timeout=left.seconds()))
         return float(status["unix_s"])
 
     async def has_resources(self, name: str) -> bool:
