@@ -82,7 +82,7 @@ class _SharedTransport(BaseTransport):
             # A client without machines may be waiting for a process that has them.
             is_final = self._attachment.has_machines or self._has_lost_tail
             kind = Unavailable if is_final else ConnectionLost
-            raise kind(str(search.error))
+            raise kind(str(search.error)) from search.error
         try:
             sock = await self._receipt.connect()
             with anyio.CancelScope(shield=True):  # until the link owns the socket
