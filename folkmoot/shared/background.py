@@ -98,7 +98,7 @@ async def _serve(layout: Layout, node: Node, info: ServerInfo, ready: Callable[[
         set_aside()
         host = Host(layout, node, info)
         tasks.start_soon(keep_giving_back)
-        tasks.start_soon(on_termination, host.stop)
+        tasks.start_soon(on_termination, host.terminate)
         await tasks.start(host.run)
         ready()
         await node.wait_stopped()

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import anyio
 import attrs
@@ -27,6 +27,7 @@ from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.installation import Installation
 from folkmoot.shared.layout import POLL_S, Layout
+from folkmoot.shared.termination import Termination
 from folkmoot.system import endpoint, event_loop, volumes
 from folkmoot.system.descriptors import room_for_links
 from folkmoot.system.receipts import ReceiptIssuer
@@ -53,7 +54,7 @@ async def take_over(layout: Layout) -> None:
             if server is not None and not server.background:
                 raise DirectoryLocked(
                     f"{layout.root} is held by `folkmoot server`, pid {server.pid}: stop that "
-                    "server, or choose another directory"
+                    f"server, or connect to it with shared://{layout.root}"
                 )
             await anyio.sleep(POLL_S)
     layout.takeover.release()
@@ -79,6 +80,8 @@ class Host:
         self._links = BaseTransport(send_buffer_bytes_max=node.config.limits.send_buffer_bytes_max)
         self._buffer = memoryview(bytearray(256 << 10))
         self._with_receipt = WeakSet[ProtocolLink]()
+        self._client_pids = WeakKeyDictionary[ProtocolLink, int]()
+        self._termination = Termination()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Call `take_over` before starting the node."""
@@ -115,6 +118,11 @@ class Host:
             log.info("stopping: %s", reason)
             self._stopping.set()
 
+    def terminate(self, signal_name: str) -> None:
+        """Handle a background server's signal. In a systemd service, the stop may come later."""
+        self._termination.signalled(signal_name, anyio.current_time())
+        self._stop_if_unneeded()
+
     def _issue_receipts(self, stack: ExitStack, tasks: TaskGroup) -> None:
         """Serve locks without a sync, if this host can: see docs/internals/unsynced.md."""
         layout, server = self._layout, self._node.server
@@ -141,18 +149,21 @@ class Host:
         if not self._info.background or self._stopping.is_set():
             return
         has_sockets = os.path.exists(layout.socket) and os.path.exists(layout.control)
+        clients = (pid for link, pid in self._client_pids.items() if not link.closed)
         if not has_sockets or not layout.serving.is_intact():
             self.stop(f"files in {layout.path} were moved or deleted")
         elif layout.takeover.is_held():
             self.stop("another server is taking over")
         elif layout.users.try_acquire():  # held until exit, so a new client waits for that
             self.stop("no process has the directory open")
+        elif reason := self._termination.reason_to_stop(clients, anyio.current_time()):
+            self.stop(reason)
 
     async def _describe(self, sock: socket.socket, pid: int) -> None:
         self._stop_if_unneeded()
         info = attrs.evolve(
             self._info,
-            stopping=self._stopping.is_set(),
+            stopping=self._stopping.is_set() or self._node.server.incoming.is_closing,
             data_needs=self._data_needs(),
             incomplete=self._installation.is_lost,
         )
@@ -193,6 +204,7 @@ class Host:
 
         limit = self._node.config.limits.hello_bytes_max
         link = ProtocolLink(self._links, self._buffer, limit, None, connected)
+        self._client_pids[link] = pid
         if issuer is not None:
             issuer.send(sock)
             self._with_receipt.add(link)

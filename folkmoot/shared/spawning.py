@@ -17,6 +17,8 @@ from folkmoot.shared.executable import interpreter
 from folkmoot.shared.layout import Layout
 from folkmoot.system import ownership, processes
 
+PROCESS_LABEL = "folkmoot-shared-server"
+"""The command-line argument that identifies a background server in a list of processes."""
 _PROGRAM = (
     f"import json,os,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);"
     "sys.path[:]=r['path'];from folkmoot.shared.boot import main;main(r)"
@@ -31,7 +33,7 @@ def spawn(request: Mapping[str, object], standard_input: int | None = None) -> i
         variables["PYTHONPATH"] = os.pathsep.join(absolute(path.split(os.pathsep)))
     reader, writer = os.pipe()
     try:
-        label = "folkmoot-shared-server", str(request["root"])
+        label = PROCESS_LABEL, str(request["root"])
         reap = processes.spawn_daemon(python, _PROGRAM, label, variables, (standard_input, writer))
     except BaseException:
         os.close(reader)

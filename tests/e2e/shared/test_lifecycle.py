@@ -107,7 +107,7 @@ def test_a_paused_holder_keeps_its_lock_when_the_server_is_replaced(shared, dele
 @pytest.mark.slow
 def test_an_exclusive_opener_does_not_take_a_survivors_lock(shared):
     start_holder(shared).send_signal(signal.SIGSTOP)
-    os.kill(shared.server_pid, signal.SIGTERM)
+    os.unlink(shared.layout.control)  # stops it, even if the tests run in a systemd service
     wait_until(lambda: not shared.layout.has_server())
     with folkmoot.sync.open(shared.path) as cluster:
         assert not can_lock(cluster, 0.3)
@@ -272,7 +272,7 @@ def test_a_lock_delay_applies_after_the_only_client_crashes(shared):
 def test_a_path_is_not_reused_while_clients_of_its_old_directory_live(shared, change):
     holder = start_holder(shared)
     holder.send_signal(signal.SIGSTOP)
-    os.kill(shared.server_pid, signal.SIGTERM)
+    os.unlink(shared.layout.control)  # stops it, even if the tests run in a systemd service
     wait_until(lambda: not shared.layout.has_server())
     if change == "delete":
         shutil.rmtree(shared.path)

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from tests import ROOT
-from tests.testbeds.deploy import chart_procedures, compose, mistakes, systemd
+from tests.testbeds.deploy import chart_procedures, compose, mistakes, shared_directory, systemd
 from tests.testbeds.deploy.compose import Compose
 from tests.testbeds.deploy.deployment import (
     RELEASE,
@@ -26,6 +26,7 @@ from tests.testbeds.deploy.deployment import (
     run_testbed,
 )
 from tests.testbeds.deploy.kubernetes import Kubernetes
+from tests.testbeds.deploy.shared_directory import Containers, Units
 from tests.testbeds.deploy.systemd import Systemd
 
 
@@ -38,10 +39,14 @@ def _named(system, procedures, kinds=mistakes.KINDS):
 EXCLUSIVE = _named(Kubernetes, chart_procedures.EXCLUSIVE, ())
 TESTS = (
     _named(Systemd, systemd.TESTS)
+    | _named(Units, [shared_directory.shared, shared_directory.shared_under_a_shell], ())
     | _named(Compose, compose.TESTS)
+    | _named(Containers, [shared_directory.shared], ())
     | _named(Kubernetes, chart_procedures.TESTS)
     | EXCLUSIVE
 )
+GUESTS = {Systemd: Units, Compose: Containers}
+"""The `shared://` deployment that runs on each system's hosts."""
 
 
 class Control(Deployment):
@@ -96,7 +101,7 @@ def run_test(name):
 
 
 def run_system(kind, names, jobs):
-    names = [name for name in names if TESTS[name][0] is kind]
+    names = [name for name in names if TESTS[name][0] in (kind, GUESTS.get(kind))]
     if not names:
         return []
     if kind is Kubernetes:

@@ -13,10 +13,10 @@ class Script(str):
 
 
 class Page:
-    def __init__(self, name):
+    def __init__(self, name, language="sh"):
         self._name = name
         text = (ROOT / "docs" / name).read_text(encoding="utf-8")
-        blocks = re.findall(r"(?ms)^```sh\n(.*?)\n```", text)
+        blocks = re.findall(rf"(?ms)^```{language}\n(.*?)\n```", text)
         self._blocks = [one.replace("\\\n", "") for one in blocks]
         self._lines = "\n".join(self._blocks).splitlines() + re.findall(r"`([^`\n]+)`", text)
 
