@@ -18,8 +18,9 @@ _MOVES = {
     ("", ".settings"): ("config_sources certificates"),
     (".cli", ".cli.common"): (
         "argument_types blocked_output connect exits invocation options output progress_bar "
-        "report running tables machines members server_questions values catching_up"
+        "report running tables machines members server_questions values catching_up past"
     ),
+    (".cli.storage", ".cli.common"): "past",
     (".cli", ".cli.contents"): ("data topics resources locks"),
     (".cli", ".cli.jobs"): ("child descendants terminal lock_and_elect work"),
     (".cli", ".cli.local"): ("up processes demo demo_scene demo_view demo_work"),
@@ -28,8 +29,7 @@ _MOVES = {
         "leader member server session status"
     ),
     (".cli", ".cli.storage"): (
-        "keyring log log_check log_entries log_quarantine offline past recover snapshot "
-        "snapshot_save"
+        "keyring log log_check log_entries log_quarantine offline recover snapshot snapshot_save"
     ),
     (".cli", ".offline"): "snapshot_restore:restore",
     (".cli.storage", ".offline"): "snapshot_restore:restore",

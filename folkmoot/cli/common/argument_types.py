@@ -7,6 +7,7 @@ import math
 import os
 from collections.abc import Callable, Collection
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import click
@@ -78,6 +79,19 @@ class Name(click.types.StringParamType):
             return bytes_of(super().convert(value, param, ctx)).decode()
         except UnicodeDecodeError:
             self.fail(f"{value!r} is not valid UTF-8, which names and keys must be.", param, ctx)
+
+
+class DataDirectory(click.Path):
+    """A server's data directory, given as a path or as a `shared://` URL."""
+
+    def __init__(self) -> None:
+        super().__init__(path_type=Path)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the directory's path."""
+        from folkmoot.api.url import shared_path
+
+        return super().convert(shared_path(str(value)) or value, param, ctx)
 
 
 def moment(

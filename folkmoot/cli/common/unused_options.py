@@ -25,6 +25,8 @@ RULES = (
     Unused(_HOLDERS, ("--session-timeout",), "--lease"),
     Unused(_HOLDERS, ("--grace", "--stop-timeout"), missing=("command",)),
     Unused(("export",), ("--prefix",), "--all"),
+    Unused(("export",), ("--machine",), missing=("--before", "--backup")),
+    Unused(("export",), ("--decrypt-with",), missing=("--backup",)),
     Unused(("status",), ("--interval",), missing=("--watch",)),
     Unused(("inspect",), ("--from", "--values"), missing=("--entries",)),
     Unused(("save",), ("--machine",), missing=("--data",)),

@@ -1,7 +1,8 @@
 """Commands that list, read, write, export and import resources.
 
 Each data primitive has an `Adapter` (`adapter_base.py`), so one set of commands serves all types.
-The commands work through a client, never on a data directory.
+The commands work through a client. For an earlier state, that client reads from a replayed data
+directory or a backup (`cli/common/past.py`).
 
 Of the CLI subpackages, it may import only `common`.
 """

@@ -82,6 +82,8 @@ class Adapter(ABC):
     fixed_codec: ClassVar[CodecName | None] = None
     """The codec of a type that offers no choice."""
     holds_integers: ClassVar[bool] = False
+    why_not_restored: ClassVar[str] = ""
+    """Why an earlier state of this type must not be restored, or "" if it may be."""
 
     def __init__(
         self, cluster: Cluster, name: str, timeout_s: float, settings: Record | None = None
@@ -254,6 +256,13 @@ class Adapter(ABC):
     @abstractmethod
     def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Write imported entries, yielding the count after each step. This is idempotent."""
+
+    def add_missing(self, entries: Iterator[RawEntry], *, dry_run: bool) -> AsyncIterator[int]:
+        """Write only the entries that are absent, yielding the number added in each step.
+
+        This never overwrites anything, not even a concurrent write. `dry_run` only counts.
+        """
+        raise self.unsupported("import --missing")
 
 
 def integer_in(data: bytes, low: int = INT_MIN, high: int = INT_MAX) -> int:

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, TextIO, cast
 
 from folkmoot.api.stored_values import AmbiguousCodec
 from folkmoot.cli.common.encoding import stored_info
@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster, ResourceInfo
 
 
-def _why_skipped(info: ResourceInfo) -> str:
+def _why_skipped(info: ResourceInfo, is_past: bool) -> str:
+    """Return why a resource cannot be exported, or "" if it can."""
+    if info.type_name in ADAPTERS:
+        return ADAPTERS[info.type_name].why_not_restored if is_past else ""
     if info.type_name in ("queue", "topic"):
         return "its delivery state is tied to this cluster's log; use `folkmoot snapshot save`"
     if any(machine.type_name == info.type_name for machine in BUILTIN_MACHINES):
@@ -36,21 +39,25 @@ def _why_skipped(info: ResourceInfo) -> str:
 
 
 async def select(
-    cluster: Cluster, names: Sequence[str], prefixes: Sequence[str], timeout_s: float
+    cluster: Cluster,
+    names: Sequence[str],
+    prefixes: Sequence[str],
+    timeout_s: float,
+    *,
+    is_past: bool = False,
 ) -> list[ResourceInfo]:
     """Return the resources in name order. Each name and prefix must match something."""
     found = {}
+    absent = "at that point, there was no resource" if is_past else "there is no resource"
     for name in names:
         if (info := await look_up(cluster, name, timeout_s)) is None:
-            raise Absent(f"there is no resource {name!r}")
-        if info.type_name not in ADAPTERS:
-            raise ResourceTypeError(
-                f"cannot export {info.type_name} {name!r}: {_why_skipped(info)}"
-            )
+            raise Absent(f"{absent} {name!r}")
+        if reason := _why_skipped(info, is_past):
+            raise ResourceTypeError(f"cannot export {info.type_name} {name!r}: {reason}")
         found[name] = info
     for prefix in prefixes:
         if not (matches := await cluster.resources(prefix=prefix, timeout=timeout_s)):
-            raise Absent(f"there is no resource whose name starts with {prefix!r}")
+            raise Absent(f"{absent} whose name starts with {prefix!r}")
         found |= {info.name: info for info in matches}
     return [found[name] for name in sorted(found)]
 
@@ -65,15 +72,20 @@ class Export:
         self._count = 0
 
     async def write(
-        self, cluster: Cluster, resources: list[ResourceInfo], timeout_s: float
+        self,
+        cluster: Cluster,
+        resources: list[ResourceInfo],
+        timeout_s: float,
+        *,
+        is_past: bool = False,
     ) -> None:
         """Write the whole file. Its last line is missing unless everything succeeds."""
         self._file.write(to_line({MARK: VERSION}))
         for info in resources:
-            if info.type_name in ADAPTERS:
-                await self._write_section(ADAPTERS[info.type_name](cluster, info.name, timeout_s))
+            if reason := _why_skipped(info, is_past):
+                self._skip(f"{info.type_name} {info.name!r}", reason)
             else:
-                self._skip(f"{info.type_name} {info.name!r}", _why_skipped(info))
+                await self._write_section(ADAPTERS[info.type_name](cluster, info.name, timeout_s))
         self._file.write(
             to_line({"end": True, "resources": len(self.sections), "entries": self._count})
         )
@@ -111,10 +123,10 @@ async def _encoding(source: Adapter) -> CodecName:
 
 
 @contextmanager
-def open_output(name: str) -> Iterator[IO[bytes]]:
+def open_output(name: str, stdout: IO[str] | None = None) -> Iterator[IO[bytes]]:
     """Open standard output, a pipe, or a file that replaces `name` only if the block succeeds."""
     if name == "-":
-        yield sys.stdout.buffer
+        yield cast("TextIO", stdout or sys.stdout).buffer
         return
     if os.path.exists(name) and not os.path.isfile(name):
         with open(name, "wb") as stream:

@@ -45,7 +45,7 @@ class Section:
     count: int = 0
     is_codec_explicit: bool = False
     outcome: Record = attrs.Factory(dict)
-    """What `import --replace` adds to the summary."""
+    """What `import --replace` or `--missing` adds to the summary."""
 
     def summary(self) -> Record:
         """Return the row that commands print."""

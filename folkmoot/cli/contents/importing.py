@@ -33,7 +33,7 @@ async def plain_section(target: Adapter, codec: str | None) -> Section:
 
 
 class Import:
-    """The contents of one file. Only `write` changes the cluster."""
+    """The contents of one file. Only `write` and `add_missing` change the cluster."""
 
     def __init__(self, spool: Spool, notify: Notify, *, replaces: bool = False) -> None:
         self.sections: list[Section] = []
@@ -179,6 +179,35 @@ class Import:
                 section.outcome["removed"] = 0
                 async for _ in replacement.surplus():
                     section.outcome["removed"] += 1
+
+    async def add_missing(
+        self,
+        cluster: Cluster,
+        timeout_s: float,
+        on_progress: Callable[[int], None],
+        *,
+        dry_run: bool,
+    ) -> None:
+        """Write, or with `dry_run` only count, the entries that the cluster lacks."""
+        done = 0
+        for number, section in enumerate(self.sections):
+            target = section.adapter(cluster, section.name, timeout_s, section.settings)
+            section.outcome = {"added": 0}
+            if target.why_not_restored:
+                section.outcome["skipped"] = target.why_not_restored
+                self._notify(f"skipped {target}: {target.why_not_restored}")
+                continue
+            target.write_as(section.codec)
+            async for count in target.add_missing(self._spool.entries(number), dry_run=dry_run):
+                self.has_written |= count > 0 and not dry_run
+                section.outcome["added"] += count
+                on_progress(done + section.outcome["added"])
+            on_progress(done := done + section.count)
+            if left := section.count - section.outcome["added"]:
+                self._notify(
+                    f"{target} keeps its current contents in place of {left:,} of the file's "
+                    "entries: to compare them, import a copy with --into NAME"
+                )
 
     def _replacement(self, target: Adapter, number: int) -> Replacement | None:
         if self._replaces and isinstance(target, StoredAsMap):

@@ -25,6 +25,7 @@ from folkmoot.core.errors import (
     OperationTimeout,
     UsageError,
 )
+from folkmoot.primitives.base.options import time_to_live
 from folkmoot.primitives.data.multi_map import pair_key
 from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.tree import _checked as checked_path
@@ -32,7 +33,7 @@ from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.primitives.maps._key_wait import Accepts, wait_for_key
 from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries
-from folkmoot.primitives.maps.map_machine import NOBODY
+from folkmoot.primitives.maps.map_machine import NOBODY, MapMachine
 from folkmoot.primitives.values.encoding import CodecName
 from folkmoot.primitives.values.json_form import plain_values
 
@@ -124,6 +125,42 @@ class StoredAsMap(Adapter):
         for batch in batches(entries, BATCH_ENTRIES, BATCH_BYTES):
             await self._load_batch(batch)
             yield len(batch)
+
+    async def add_missing(
+        self, entries: Iterator[RawEntry], *, dry_run: bool
+    ) -> AsyncIterator[int]:
+        """Create the absent keys. The servers check again that each is absent when they add it."""
+        is_first = True
+        for batch in batches(entries, BATCH_ENTRIES, BATCH_BYTES):
+            absent = await self._absent(batch)
+            if dry_run:
+                yield len(absent)
+                continue
+            if is_first and absent:  # only a proxy's write records the codec
+                is_first = False
+                yield int(await self._create_entry(absent.pop(0)))
+            calls = [self.resource.send(*self._creation(one)) for one in absent]
+            yield sum([await call.wait(self.timeout_s) is not None for call in calls])
+
+    async def _absent(self, batch: list[RawEntry]) -> list[RawEntry]:
+        """Return the entries of a sorted batch whose keys are not stored."""
+        absent = {entry.key: entry for entry in batch}
+        start: str | None = batch[0].key
+        while start is not None:
+            page = await self._map.page(start=start, timeout=self.timeout_s)
+            for key in page.items:
+                absent.pop(key, None)
+            start = next((key for key in absent if page.next and key >= page.next), None)
+        return [*absent.values()]
+
+    async def _create_entry(self, entry: RawEntry) -> bool:
+        """Create a key through a proxy, and return whether it was absent."""
+        flags = WriteFlags(ttl=entry.ttl, expires_at=entry.expires_at)
+        return bool((await self._create(entry.key, entry.data, flags))["added"])
+
+    def _creation(self, entry: RawEntry) -> tuple[Any, ...]:
+        """Return the command that creates a key, with its arguments."""
+        return MapMachine.create, entry.key, entry.data, time_to_live(entry.ttl, entry.expires_at)
 
     async def _load_entry(self, entry: RawEntry) -> None:
         await self._map.set(
@@ -426,6 +463,13 @@ class TreeAdapter(StoredAsMap):
                 raise UsageError(f"{entry.key!r} has no parent: add an entry for {parent!r}")
 
         return check
+
+    async def _create_entry(self, entry: RawEntry) -> bool:
+        tree = Tree[bytes](self.resource, codec=self._codec)
+        return bool(await tree.create(entry.key, entry.data, timeout=self.timeout_s))
+
+    def _creation(self, entry: RawEntry) -> tuple[Any, ...]:
+        return TreeMachine.grow, entry.key, entry.data, NOBODY
 
     async def _load_batch(self, batch: list[RawEntry]) -> None:
         """Use commands that cannot leave an orphan, whatever other clients delete meanwhile."""

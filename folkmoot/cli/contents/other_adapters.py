@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from folkmoot.api.stored_values import describe_stored
 from folkmoot.cli.contents.adapter_base import (
     Adapter,
     EntryCheck,
@@ -151,6 +152,22 @@ class ListAdapter(Adapter):
                     transaction.do(self._list.extend, [entry.data for entry in batch])
             yield len(part)
 
+    async def add_missing(
+        self, entries: Iterator[RawEntry], *, dry_run: bool
+    ) -> AsyncIterator[int]:
+        """Fill a list that is empty, or holds the start of the entries, as after an interruption.
+
+        Any other list stays as it is: its values have no keys that could show which are missing.
+        """
+        wanted, stored = [*entries], await self._list.all(timeout=self.timeout_s)
+        if stored != [entry.data for entry in wanted[: len(stored)]]:
+            return
+        size_bytes = self.cluster.client.limits.frame_bytes_max // 2
+        for batch in batches(wanted[len(stored) :], INSERTED_MAX, size_bytes):
+            if not dry_run:
+                await self._list.extend([entry.data for entry in batch], timeout=self.timeout_s)
+            yield len(batch)
+
 
 class _NumberAdapter(Adapter):
     """A single integer, under the key ""."""
@@ -205,12 +222,30 @@ class CounterAdapter(_NumberAdapter):
             await Counter(self.resource).set(integer_in(entry.data), timeout=self.timeout_s)
             yield 1
 
+    async def add_missing(
+        self, entries: Iterator[RawEntry], *, dry_run: bool
+    ) -> AsyncIterator[int]:
+        """Set the value of a counter that does not exist."""
+        if await describe_stored(self.cluster.client, self.name, timeout=self.timeout_s):
+            return
+        counter = Counter(self.resource)
+        bounds = await counter.describe(timeout=self.timeout_s)
+        initial = min(max(0, bounds.low), bounds.high)
+        for entry in entries:
+            value = integer_in(entry.data)
+            if dry_run or await counter.compare_and_set(initial, value, timeout=self.timeout_s):
+                yield 1
+
 
 class IdGeneratorAdapter(_NumberAdapter):
     """An ID generator. Its value is the last ID that it issued."""
 
     type_name = "id_generator"
     usage = "`ids NAME`, `ids NAME next [N]` or `ids NAME advance N`"
+    why_not_restored = (
+        "an earlier state would issue IDs again; move it past the highest ID in use with "
+        "`folkmoot ids NAME advance N`"
+    )
 
     async def exported(self) -> AsyncIterator[RawEntry]:
         """Request zero IDs first: after a restore, that skips those issued since the backup."""

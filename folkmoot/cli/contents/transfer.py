@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from folkmoot.cli.common.argument_types import NAME
+from folkmoot.cli.common.argument_types import NAME, DataDirectory, moment
 from folkmoot.cli.common.data_options import codec_option, kind_option, with_adapter
 from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.errors import UsageError
 
@@ -40,6 +43,33 @@ FORMATS = ("json", "toml", "yaml", "env", "etcd", "consul")
     type=click.Path(dir_okay=False, allow_dash=True, readable=False),
     help="Write to this file, replacing it only on success.  [default: standard output]",
 )
+@click.option(
+    "--before",
+    callback=moment,
+    metavar="INDEX|TIME",
+    help="Read the state before this log index, or a time such as 2026-12-24T03:00:11.",
+)
+@click.option(
+    "--data",
+    "directory",
+    type=DataDirectory(),
+    metavar="DIR",
+    help="With --before: a server's data directory.  [default: that of a shared:// URL, then "
+    "data_dir]",
+)
+@click.option(
+    "--backup",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Read a file from `snapshot save` instead of the cluster.",
+)
+@click.option(
+    "--decrypt-with",
+    default="",
+    metavar="KEYRING",
+    help="The keyring for an encrypted backup.  [default: storage.keyring]",
+)
+@machine_option
 @click.argument("names", metavar="[NAME]...", type=NAME, nargs=-1)
 @click.pass_obj
 def export(
@@ -47,6 +77,11 @@ def export(
     prefixes: tuple[str, ...],
     everything: bool,
     output: str,
+    before: int | datetime | None,
+    directory: Path | None,
+    backup: Path | None,
+    decrypt_with: str,
+    machines: tuple[str, ...],
     names: tuple[str, ...],
 ) -> int:
     """Write data primitives as JSON Lines, with their codecs, settings and TTLs.
@@ -63,19 +98,69 @@ def export(
 
     Queues and topics are skipped because their IDs and cursors are tied to the cluster's log.
     Skipped resources are listed in the file and on standard error, and naming one is an error.
+
+    To undo a deletion, find its index with `folkmoot explain NAME`, and run:
+
+    \b
+    folkmoot export NAME --before INDEX -o undo.jsonl
+    folkmoot import undo.jsonl --missing
+
+    --before and --backup read files without changing them, and contact no server. The server may be
+    running. Pass its --config and --machine options. They need as much memory as the server, plus a
+    copy of its files. If INDEX is part of a transaction, the export precedes all of it. ID
+    generators are skipped, because they would issue IDs again. An export is never encrypted.
     """
+    if not (names or prefixes or everything):
+        raise click.UsageError("name the resources to export, or pass --prefix or --all")
+    if directory is not None and before is None:
+        raise click.UsageError("--data requires --before: pass the index that `explain` shows")
+    if backup is not None and before is not None:
+        raise click.UsageError("a backup holds only one state: pass either --backup or --before")
+    if backup is not None or before is not None:
+        from folkmoot.cli.common.past import backup_state, past_cluster, past_state
+
+        kinds = load_machines(options, machines)
+        if backup is not None:
+            state = backup_state(options, backup, kinds, decrypt_with)
+        else:
+            directory = directory or _own_directory(options)
+            state = past_state(options, directory, kinds, before, with_events=False, exclusive=True)
+        options.past = past_cluster(state)
+    return _export(options, names, ("",) if everything else prefixes, output)
+
+
+def _own_directory(options: Options) -> Path:
+    """Return the data directory that the URL or the configuration names."""
+    from folkmoot.api.url import shared_path
+
+    if root := shared_path(options.url):
+        return Path(root)
+    if configured := options.load().node.data_dir:
+        options.notice(f"reading {configured}, the configured data_dir")
+        return Path(configured)
+    raise click.UsageError(
+        "--before reads a server's files: run this on a server, and pass its --config or its data "
+        "directory as --data DIR"
+    )
+
+
+def _export(
+    options: Options, names: tuple[str, ...], prefixes: tuple[str, ...], output: str
+) -> int:
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.cli.contents.export import Export, open_output, select
 
-    if not (names or prefixes or everything):
-        raise click.UsageError("name the resources to export, or pass --prefix or --all")
+    is_past = options.past is not None
 
     async def use(cluster: Cluster) -> int:
-        resources = await select(cluster, names, [""] if everything else prefixes, options.timeout)
-        with open_output(output) as file, progress(options, "exporting", 0, "entries") as bar:
+        resources = await select(cluster, names, prefixes, options.timeout, is_past=is_past)
+        with (
+            open_output(output, options.out.file) as file,
+            progress(options, "exporting", 0, "entries") as bar,
+        ):
             job = Export(file, bar.update)
-            await job.write(cluster, resources, options.timeout)
+            await job.write(cluster, resources, options.timeout, is_past=is_past)
         for one in job.skipped:
             options.notice(f"skipped {one['skipped']}: {one['reason']}")
         if output != "-":
@@ -99,6 +184,7 @@ def export(
     help="The format of a plain file.  [default: by name and content, unless ambiguous]",
 )
 @click.option("--replace", is_flag=True, help="Also delete the entries that the file lacks.")
+@click.option("--missing", is_flag=True, help="Only add absent entries, and overwrite nothing.")
 @kind_option
 @codec_option
 @click.option("--tagged", is_flag=True, help='Read tags such as {"$bytes": ...} in a plain file.')
@@ -111,6 +197,7 @@ def import_(
     into: str | None,
     format_: str | None,
     replace: bool,
+    missing: bool,
     kind: str | None,
     codec: str | None,
     tagged: bool,
@@ -168,6 +255,10 @@ def import_(
     session owns one of the file's keys.
     It then prints a notice, writes the entries first and deletes the others afterwards.
 
+    --missing keeps every existing key, even one that is written during the import, and reports how
+    many entries it added. It fills a list only if that is empty or holds the start of the file's
+    values, sets a counter only if that does not exist, and skips ID generators.
+
     Validation rejects truncated exports, duplicate keys, oversized values, and existing resources
     of another type, codec or bounds. --dry-run does not test write permissions or quotas.
 
@@ -185,6 +276,8 @@ def import_(
     from folkmoot.cli.contents.import_spool import open_spool
     from folkmoot.cli.contents.importing import Import, plain_section
 
+    if replace and missing:
+        raise click.UsageError("--missing keeps the entries that --replace deletes: pass only one")
     targets: list[Section] = []
 
     async def find_target(target: Adapter) -> None:
@@ -216,10 +309,12 @@ def import_(
             else:
                 members = read_members(source, file, format_, options.notice)
                 job.read_object(targets[0], members, splits_lists=bool(format_), is_tagged=tagged)
-        return _apply(options, job, dry_run, checks_types=bool(targets) and not any_type)
+        return _apply(options, job, dry_run, missing, checks_types=bool(targets) and not any_type)
 
 
-def _apply(options: Options, job: Import, dry_run: bool, *, checks_types: bool) -> int:
+def _apply(
+    options: Options, job: Import, dry_run: bool, missing: bool, *, checks_types: bool
+) -> int:
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
 
@@ -229,11 +324,16 @@ def _apply(options: Options, job: Import, dry_run: bool, *, checks_types: bool) 
             await job.check_types(cluster, options.timeout)
         if dry_run:
             await job.count_surplus(cluster, options.timeout)
+            if missing:
+                await job.add_missing(cluster, options.timeout, lambda _: None, dry_run=True)
             options.notice("dry run: the file is valid, and nothing was written")
         else:
             try:
                 with progress(options, "importing", job.count, "entries") as bar:
-                    await job.write(cluster, options.timeout, bar.update)
+                    if missing:
+                        await job.add_missing(cluster, options.timeout, bar.update, dry_run=False)
+                    else:
+                        await job.write(cluster, options.timeout, bar.update)
             except BaseException:
                 options.applied = "maybe" if job.has_written else "no"
                 options.notice("the import is incomplete; it is safe to run it again")
@@ -251,7 +351,6 @@ def _summarize(options: Options, sections: list[Section], **more: object) -> Non
         options.out.show({"resources": rows, **more})
     else:
         columns = {"name": "name", "type": "type", "entries": "entries"}
-        if any("removed" in row for row in rows):
-            columns["removed"] = "removed"
+        columns |= {one: one for one in ("removed", "added") if any(one in row for row in rows)}
         right = [*columns][2:]
         options.out.table(rows, columns, right=right, empty="There are no data primitives.")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from folkmoot.cli.common.argument_types import Whole, moment
+from folkmoot.cli.common.argument_types import DataDirectory, Whole, moment
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
@@ -72,7 +72,7 @@ def log() -> None:
 
 
 @log.command()
-@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("directory", type=DataDirectory())
 @click.option("--entries", is_flag=True, help="List log batches and their entries instead.")
 @click.option(
     "--from",
@@ -108,7 +108,7 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
 
 
 @log.command()
-@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("directory", type=DataDirectory())
 @click.pass_obj
 def verify(options: Options, directory: Path) -> int:
     """Verify every checksum in DIRECTORY.
@@ -133,7 +133,7 @@ def verify(options: Options, directory: Path) -> int:
 
 
 @log.command()
-@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("directory", type=DataDirectory())
 @machine_option
 @click.option("--singly-from", type=int, hidden=True)
 @click.pass_obj
@@ -180,7 +180,7 @@ def check(
 
 
 @log.command(context_settings={"ignore_unknown_options": True})
-@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("directory", type=DataDirectory())
 @click.option(
     "--until",
     callback=moment,
@@ -204,7 +204,8 @@ def replay(
     full, a server keeps at least storage.compaction_log_bytes of compacted log for this command.
     `explain` replays all of that log, so it also finds events from before a restart.
 
-    Pass the server's --config and --machine options. To restore an earlier state, save it with
+    Pass the server's --config and --machine options. DIRECTORY can be a shared:// URL. To undo a
+    deletion, use `folkmoot export --before`. To restore the whole of an earlier state, save it with
     `folkmoot snapshot save FILE --data DIRECTORY --before INDEX`.
 
     \b
@@ -212,7 +213,7 @@ def replay(
     folkmoot log replay data --until 2026-12-24T03:00 inspect invoice/4711
     """
     from folkmoot.cli.app import program
-    from folkmoot.cli.storage.past import past_cluster, past_state
+    from folkmoot.cli.common.past import past_cluster, past_state
 
     words = [*command] or ["ls"]
     if words[0] not in ASKING:
@@ -227,7 +228,7 @@ def replay(
 
 
 @log.command()
-@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("directory", type=DataDirectory())
 @click.argument("index", type=Whole(min=1))
 @click.argument("resource", type=Whole(min=0))
 @click.argument("call")

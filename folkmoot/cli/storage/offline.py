@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
@@ -37,10 +37,3 @@ def any_member(
 ) -> AbstractContextManager[StoppedMember]:
     """Open the directory of a member whose server may be running."""
     return member.any_member(options.load().node, directory, machines, scratch, entry=entry)
-
-
-def earlier_members(
-    options: Options, directory: Path, machines: Sequence[type[Machine]]
-) -> dict[int, Callable[[], AbstractContextManager[StoppedMember]]]:
-    """Return a way to open the member at each of its snapshots, by their index."""
-    return member.earlier_members(options.load().node, directory, machines)

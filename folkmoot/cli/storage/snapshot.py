@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.argument_types import DataDirectory, Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
@@ -46,7 +46,7 @@ def snapshot() -> None:
 @click.option(
     "--data",
     "directory",
-    type=click.Path(path_type=Path),
+    type=DataDirectory(),
     metavar="DIR",
     help="Read a member's data directory instead of the cluster. Without --before, stop it first.",
 )
@@ -138,6 +138,12 @@ def save(
     else:
         saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
     _show_saved(options, file, saved)
+    # --before names an entry that a server has applied, so all earlier entries are committed.
+    if saved.log_entries and before is None:
+        options.notice(
+            f"the last {saved.log_entries} entries are from this member's log and may not have "
+            "been committed"
+        )
     return ExitCode.OK
 
 
@@ -156,11 +162,6 @@ def _show_saved(options: Options, file: Path, saved: Saved) -> None:
     options.out.show(data, text)
     for left in saved.left_out:
         options.notice(f"left out: {left}")
-    if saved.log_entries:
-        options.notice(
-            f"the last {saved.log_entries} entries are from this member's log and may not have "
-            "been committed"
-        )
 
 
 @snapshot.command()

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from folkmoot.api.cluster import Cluster
 from folkmoot.api.explanation import clock
 from folkmoot.cli.common.progress_bar import progress
-from folkmoot.cli.storage.offline import StoppedMember, earlier_members
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import CommandError, FolkmootError, UsageError
 from folkmoot.core.protocol.batch import Batch, Kind, decode_initialize
@@ -18,14 +17,17 @@ from folkmoot.core.server.replay import EntryFault
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.offline.member import StoppedMember, earlier_members
+from folkmoot.offline.restore import open_backup, verified
+from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack, unpack
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
     from folkmoot.core.session.timeouts import Pending
-    from folkmoot.core.state.machine import Machine
     from folkmoot.core.state.multiplexer import Multiplexer
 
 
@@ -36,20 +38,21 @@ def past_state(
     until: int | datetime | None,
     *,
     with_events: bool,
+    exclusive: bool = False,
 ) -> Multiplexer:
     """Replay a directory from the latest snapshot before `until`.
 
     No snapshot holds the events for `explain`, so `with_events` starts from the earliest instead.
+    See `state_as_of` for `exclusive`.
     """
-    members = earlier_members(options, directory, machines)
-    points = [one for one in members if not isinstance(until, int) or one <= until] or [
-        min(members)
-    ]
+    members = earlier_members(options.load().node, directory, machines)
+    index = _last_wanted(until, exclusive)
+    points = [one for one in members if index is None or one <= index] or [min(members)]
     *preferred, last = points if with_events else reversed(points)
     for point in preferred:
         try:
             with members[point]() as member:
-                return state_as_of(options, member, until)
+                return state_as_of(options, member, until, exclusive=exclusive)
         except _TooEarly as error:
             if with_events:
                 raise UsageError(str(error)) from None
@@ -59,9 +62,27 @@ def past_state(
             options.notice(f"the log from entry {point + 1} on cannot be replayed: {error}")
     try:
         with members[last]() as member:
-            return state_as_of(options, member, until)
+            return state_as_of(options, member, until, exclusive=exclusive)
     except _TooEarly as error:
         raise UsageError(str(error)) from None
+
+
+def backup_state(
+    options: Options, file: Path, machines: Sequence[type[Machine]], keyring: str
+) -> Multiplexer:
+    """Verify a backup, and load its state. `keyring` defaults to the configured one."""
+    config = options.load().node
+    backup = open_backup(file, keyring or config.storage.keyring)
+    state = verified(options, backup, config, Registry.of([*BUILTIN_MACHINES, *machines]))
+    options.notice(f"as of {_when(state)}")
+    return state
+
+
+def _last_wanted(until: int | datetime | None, exclusive: bool) -> int | None:
+    """Return the last index or millisecond to apply, or None unless `until` is a number."""
+    if not isinstance(until, int):
+        return None
+    return until - 1 if exclusive else until
 
 
 class _TooEarly(UsageError):
@@ -69,17 +90,25 @@ class _TooEarly(UsageError):
 
 
 def state_as_of(
-    options: Options, member: StoppedMember, until: int | datetime | None
+    options: Options,
+    member: StoppedMember,
+    until: int | datetime | None,
+    *,
+    exclusive: bool = False,
 ) -> Multiplexer:
     """Apply the log up to the entry, or the time, `until`; None: all of it.
 
-    Commands that were done together, all or none, stay so: it may be a few entries more.
+    A transaction is never split. If entry `until` is part of one, all of it is applied. With
+    `exclusive`, the replay stops before `until`, and so none of that transaction is applied.
     """
     replay, last = member.replay(), member.store.last_index
-    until_ms = until.timestamp() * 1000 if isinstance(until, datetime) else None
-    until = until if isinstance(until, int) else None
+    option = f"--before {until}" if exclusive else f"--until {until}"
+    until_ms = None
+    if isinstance(until, datetime):
+        until_ms = _last_wanted(round(until.timestamp() * 1_000_000) // 1000, exclusive)
+    until = _last_wanted(until, exclusive)
     if until is not None and until > last:
-        raise UsageError(f"--until {until}: the log ends at entry {last}")
+        raise UsageError(f"{option}: the log ends at entry {last}")
     with progress(options, "restoring the state", 0, "entries") as bar:
         bar.finish(replay.restore())
     state = replay.state
@@ -87,12 +116,14 @@ def state_as_of(
         until_ms is not None and until_ms < state.journal.unix(state.time)
     ):
         raise _TooEarly(
-            f"the state before {_when(state)} is no longer available: the log was compacted"
+            f"the state before {_when(state)} is no longer available: the log was compacted. "
+            "Try another member, or read a backup with `folkmoot export --backup FILE`"
         )
     with progress(options, "applying the log", member.log_entries, "entries") as bar:
         try:
             for batch in replay.apply(until):
-                is_behind = until is not None and batch.first_index > until
+                deciding = batch.last_index if exclusive else batch.first_index
+                is_behind = until is not None and deciding > until
                 if is_behind or (until_ms is not None and _unix_ms(state, batch) > until_ms):
                     if until_ms is not None and not state.index:
                         begins = clock(_unix_ms(state, batch) / 1000)
@@ -100,8 +131,9 @@ def state_as_of(
                     break
                 bar.update(batch.first_index - member.store.compaction.index)
         except EntryFault as error:
+            earlier = f"--before {error.index}" if exclusive else f"--until {error.index - 1}"
             raise UsageError(
-                f"{error}: `folkmoot log check` shows the cause, and --until {error.index - 1} "
+                f"{error}: `folkmoot log check` shows the cause, and {earlier} "
                 "shows the state before it"
             ) from error
     options.notice(f"as of {_when(state)}")
