@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import anyio.lowlevel
 
-from folkmoot.cli.common.members import find_leader
+from folkmoot.cli.common.members import across_servers, find_leader
 from folkmoot.cli.common.progress_bar import progress
 from folkmoot.cli.common.server_questions import Conversation, Expected, conversation
 from folkmoot.core.errors import (
@@ -49,7 +49,15 @@ _WINDOW = 4
 async def save_online(
     options: Options, path: Path, *, force: bool, encrypt_for: str | None = None
 ) -> Saved:
-    """Save from the leader."""
+    """Save from the leader. On `shared://`, start again if the server changes."""
+    return await across_servers(
+        options.url, lambda: _save_once(options, path, force=force, encrypt_for=encrypt_for)
+    )
+
+
+async def _save_once(
+    options: Options, path: Path, *, force: bool, encrypt_for: str | None
+) -> Saved:
     with target(path, force=force, encrypt_for=encrypt_for) as file:
         view, leader = await _leader(options)
         address, who = leader.address_from_here, Expected(leader.cluster_id, leader.node_id)
