@@ -261,7 +261,7 @@ class LimitsConfig:
     connections_max: int = _number(4096, 1, 1 << 20)
     """Maximum client connections per server, if file descriptors allow. At the limit, a new
     connection evicts one without a session, then one from the address with the most, or fails
-    with `Overloaded`."""
+    with `Overloaded`. Operators have 8 spare connections beyond the limit."""
     send_buffer_bytes_max: int = _number(64 << 20, 1 << 25, 1 << 32)
     """Maximum unsent bytes before a connection is closed. Responses and events wait for space,
     so only unsolicited messages approach it. The largest response must fit."""
@@ -396,8 +396,8 @@ class AuditConfig:
 
     * `changes.jsonl`: `rule`, `authorization`, `quota`, `token issued`, `token revoked`, `members`,
       and `admin` for backups, drains, membership and leader changes, and ending a session or lease.
-    * `resources.jsonl`: `deleted`, and `admin` for one resource. An identity's events beyond 100 a
-      second are dropped first, but can still fill the file over time.
+    * `resources.jsonl`: `deleted`, `bulk deletion`, and `admin` for one resource. An identity's
+      events beyond 100 a second are dropped first, but can still fill the file over time.
     * `clients.jsonl`: `denied`, `session ended`, `lease created`, `lease ended`, and `admin` for
       join requests; at most 100 a second per identity.
 
@@ -525,6 +525,13 @@ class NodeConfig:
     disables the log.
 
     The level is WARNING, or INFO for an embedded node.
+    """
+    machine_timeout_s: float = _number(30.0, 0.0, 1e7)
+    """Interrupt a call into a custom state machine after this long, as if it had raised an
+    exception. 0 disables the limit. Saving and restoring state have no limit.
+
+    It applies to `folkmoot server` and `log check`. A background server on `shared://` reads the
+    variable from the process that starts it. A node inside your program only logs long calls.
     """
     peer_listen: str = ""
     """The host:port to bind for members. Defaults to this member's `peer_address`."""
