@@ -598,4 +598,4 @@ class Server:
 
     def status(self) -> dict[str, object]:
         """Return the same report as the `status` admin operation."""
-        return self.replica.report.status(self.clock())
+        return dict(self.replica.report.status(self.clock()))
