@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from types import TracebackType
 from typing import Any, Self
@@ -24,7 +25,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
-from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.core.state.machine import Machine, Registry, is_built_in
 from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
@@ -154,7 +155,7 @@ class Node:
         try:
             # A cancelled body still leaves in order: its clients, then this server (`stop`). Who is
             # cancelled while it starts waits for it to end, so it has to be cancelled as well.
-            with self._server_scope:
+            with self._server_scope, self._logging_hangs():
                 await self.server.run(task_status=task_status)
         except Exception as error:
             self.failed = error
@@ -162,6 +163,14 @@ class Node:
         finally:
             self._admin_scope.cancel()
             self._stopped.set()
+
+    def _logging_hangs(self) -> AbstractContextManager[None]:
+        custom = [kind for kind in self._registry.machines.values() if not is_built_in(kind)]
+        if not custom:
+            return nullcontext()
+        from folkmoot.core.server.hangs.watch import logging_hangs
+
+        return logging_hangs(custom)
 
     async def _run_admin(
         self, credentials: Credentials | None, *, task_status: TaskStatus[str]

@@ -27,7 +27,7 @@ from folkmoot.core.errors import (
     StorageFull,
     UsageError,
 )
-from folkmoot.core.server.replay import restart_after
+from folkmoot.core.server.hangs.watch import logging_hangs
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.storage.backups.backup_file import BackupResource, BackupWriter
@@ -38,6 +38,7 @@ from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.version import __version__
 from folkmoot.offline.member import any_member, replayed, stopped_member
 from folkmoot.offline.reporter import Reporter
+from folkmoot.offline.rescue import cut_for_rescue
 
 _COPY_BYTES = 1 << 20
 
@@ -204,6 +205,7 @@ def saved_offline(
 
     The log is replayed and compacted in a working copy, inside `work_in` if that is given. The
     entry `before` and all later ones are omitted, as are resources of the types in `lost`.
+    If a machine failed at `before`, acknowledged writes are kept (see `rescue.py`).
 
     Without `before`, the server must be stopped, and its directory stays locked during the block.
     """
@@ -215,14 +217,9 @@ def saved_offline(
         stopped_member(config, directory, machines, scratch, trimmed=True)
         if before is None
         else any_member(config, directory, machines, scratch, entry=before) as member,
+        logging_hangs(machines, reporter.notice),
     ):
-        if before is not None and (restart := restart_after(member.store, before)):
-            reporter.notice(
-                f"entry {before} failed only after a restart, so entries up to {restart - 1} may "
-                f"have been acknowledged: to include them, repeat this with --before {restart} "
-                "and the corrected machine"
-            )
-        left_out = [member.cut_before(before)] if before is not None else []
+        left_out = [] if before is None else cut_for_rescue(reporter, member, before)
         entries = member.log_entries
         left_out += replayed(reporter, member, lost)
         archive = member.store.archive()

@@ -10,11 +10,14 @@ import gc
 import json
 import os
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
-from typing import Any, Literal, NoReturn
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from folkmoot.shared.layout import Layout
 from folkmoot.system import processes
+
+if TYPE_CHECKING:
+    from folkmoot.shared.hang_exit import BackgroundLimit
 
 Mode = Literal["start", "replace", "check", "trial"]
 """`replace` takes over from a running server. `check` only imports the machines, and `trial` also
@@ -47,21 +50,22 @@ def main(request: dict[str, Any]) -> NoReturn:
         report("starting")
         from folkmoot.shared import background
 
-        with ExitStack() as startup:
+        limit = _limit_calls(request, report, launcher) if request["machines"] else None
 
-            def ready() -> None:
-                startup.close()
-                report("ready")
+        def ready() -> None:
+            if limit:
+                limit.is_needed = limit.has_clients
+            report("ready")
 
-            if request["machines"]:
-                startup.enter_context(_watch(request, report, None if serves else launcher))
-            machines = background.load_machines(request["machines"])
-            if serves:
-                background.run(layout, machines, request["keyring"], ready)
-            else:
-                if mode == "trial":
-                    background.run_trial(layout, machines, request["keyring"])
-                ready()
+        machines = background.load_machines(request["machines"])
+        if limit:
+            limit.code.add(machines)
+        if serves:
+            background.run(layout, machines, request["keyring"], ready)
+        else:
+            if mode == "trial":
+                background.run_trial(layout, machines, request["keyring"])
+            ready()
     except Exception as error:  # noqa: BLE001 - the launcher raises it
         report("failed", *_describe(layout, error))
         os._exit(1)
@@ -90,26 +94,31 @@ def _preload() -> dict[str, Any]:
     return request
 
 
-def _watch(
-    request: dict[str, Any], report: Callable[..., None], launcher: int | None
-) -> AbstractContextManager[None]:
-    """Exit if a machine hangs during the block, or if `launcher` stops listening."""
+def _limit_calls(
+    request: dict[str, Any], report: Callable[..., None], launcher: int
+) -> BackgroundLimit:
+    """Limit calls into machines until the process exits. A check or trial ends with `launcher`."""
     from folkmoot.core.errors import StorageError
-    from folkmoot.offline.hang_watch import watching
+    from folkmoot.shared.hang_exit import BackgroundLimit
 
-    def give_up(reason: str) -> None:
+    def report_failure(reason: str) -> None:
         report("failed", StorageError.code, _CANNOT_SERVE.format(request["root"], reason))
-        os._exit(1)
 
-    def check_launcher() -> None:
+    def has_launcher() -> bool:
         try:
-            if launcher is not None:
-                os.write(launcher, b"\n")
+            os.write(launcher, b"\n")
         except OSError:
+            return False
+        return True
+
+    def end_abandoned_trial() -> None:
+        if request["mode"] in ("check", "trial") and not has_launcher():
             os._exit(1)
 
-    modules = {name.partition(":")[0] for name in request["machines"]}
-    return watching(modules, give_up, check_launcher)
+    limit = BackgroundLimit(Layout(request["root"]), report_failure, end_abandoned_trial)
+    limit.is_needed = has_launcher
+    limit.code.expect(request["machines"])
+    return limit.__enter__()
 
 
 def _may_start(layout: Layout, mode: Mode) -> bool:

@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 import threading
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
 import attrs
@@ -182,13 +182,23 @@ def server(
         start_logging(log_level)
         arguments = config, kinds, options.config, (errors, printed), machines
         try:
-            return anyio.run(
-                cancel_on_signal, serve, *arguments, backend_options={"use_uvloop": has_uvloop()}
-            )
+            with _limiting_calls(config, kinds):
+                backend = {"use_uvloop": has_uvloop()}
+                return anyio.run(cancel_on_signal, serve, *arguments, backend_options=backend)
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
             if failure := failure_of(error):
                 systemd.notify(log, failure.message)
             return report(error, as_json=options.json, debug=options.debug)
+
+
+def _limiting_calls(config: NodeConfig, machines: Sequence[type[Machine]]) -> ExitStack:
+    """Enforce `machine_timeout_s` until the returned context exits."""
+    stack = ExitStack()
+    if machines:
+        from folkmoot.core.server.hangs.limit import CallLimit
+
+        stack.enter_context(CallLimit(config.machine_timeout_s)).code.add(machines)
+    return stack
 
 
 def server_config(

@@ -67,6 +67,11 @@ class Fault:
         """Whether the failed call was a command, rather than a hook."""
         return self.call.startswith("'")
 
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the call was interrupted, which depends on the speed of each server."""
+        return self.error == "raised MachineTimeout"
+
     def __str__(self) -> str:
         return f"at entry {self.index} {self.call} {self.error}"
 

@@ -54,9 +54,10 @@ class RescueKeeper:
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
         self._local = local
         self._storage = storage
-        self._covered: tuple[Set[int], bool] | None = None
+        self._covered: tuple[Set[int], bool, bool] | None = None
         """The inputs of the last `update`, or None before the first: the IDs of the broken
-        resources, and whether their rescue files were given up because the disk was low.
+        resources, whether their rescue files were given up because the disk was low, and whether
+        the members were still voting on a fault.
         """
         self._keeps_past: bool | None = None
 
@@ -72,16 +73,18 @@ class RescueKeeper:
         if error is not None:
             self._local.trace(PastUnavailable(str(error)))
 
-    def update(self, committed: int, *, is_disk_low: bool) -> None:
+    def update(self, committed: int, *, is_disk_low: bool, is_voting: bool = False) -> None:
         """Update the rescue folder if the broken resources or the disk's state have changed.
 
-        Call this before posting a compaction, which deletes the files to preserve.
+        Call this before posting a compaction, which deletes the files to preserve. The folder is
+        also updated when a vote on a fault ends, because a rescue needs the log up to the verdict.
         """
         broken = self._local.multiplexer.directory.broken
         is_dropping = is_disk_low and bool(broken)
-        if self._covered == (broken.keys(), is_dropping):
+        is_voting = is_voting and bool(broken)
+        if self._covered == (broken.keys(), is_dropping, is_voting):
             return
-        is_first, self._covered = self._covered is None, (set(broken), is_dropping)
+        is_first, self._covered = self._covered is None, (set(broken), is_dropping, is_voting)
         if is_first and not broken and not self._storage.status().get("rescue_bytes"):
             return
         indexes = [one.fault.index for one in broken.values() if one.fault is not None]

@@ -14,6 +14,9 @@ Errors that may be local to one server (`SERVERS_OWN`) break nothing. That serve
 input can cause it on all servers. A server whose stack happened to be deeper learns the majority's
 outcome from the log.
 
+A call that exceeds its time limit raises `MachineTimeout` (core/server/hangs), which is also an
+ordinary fault. `hung_queries.py` keeps clients from repeating a query that ended in that way.
+
 After a restart, a server may replay an entry with corrected code that no longer fails. It is
 therefore given the faults recorded after its snapshot, and raises `KnownFault` instead of making
 each call that failed.
@@ -49,6 +52,10 @@ class MachineFault(Exception):
     def __init__(self, message: str, fault: Fault | None = None) -> None:
         super().__init__(message)
         self.fault = fault
+
+
+class MachineTimeout(Exception):
+    """A call into a machine was interrupted. The class's name is part of the replicated fault."""
 
 
 class Outvoted(MachineFault):
@@ -187,6 +194,12 @@ def broken(where: str, fault: Fault) -> ResourceBroken:
 
 def changed(where: str, fault: Fault, error: BaseException) -> MachineFault:
     """Return the error that stops a server when an entry that once succeeded fails on replay."""
+    if fault.is_timeout:
+        return MachineFault(
+            f"{where}: {fault}: {text_of(error)}. This call did not time out before. Nothing is "
+            "lost: correct the machine, or set FOLKMOOT_MACHINE_TIMEOUT_S=0 if it is only slow",
+            fault,
+        )
     return MachineFault(
         f"{where}: {fault}: {text_of(error)}. This did not fail before, so its machine has "
         "changed. Nothing is lost: correct the machine, or go back to its previous code",

@@ -38,6 +38,10 @@ At startup the whole log is read, including an uncommitted tail. If that tail is
 server may have followed a verdict that never committed. Findings are therefore counted again as
 they are applied, and a server that followed a wrong verdict stops, as B does.
 
+Whether a call times out depends on a member's speed, so a member may acknowledge a write and then
+be outvoted. A member that only follows a verdict of a timeout does not report it. A missing report
+thus tells a rescue that writes up to the verdict may have been acknowledged (`offline/rescue.py`).
+
 A machine can also fail to serialize during compaction, which each server runs at a different index.
 The server then names the resource in a FINDINGS entry, and all members try to serialize the machine
 at that entry, so that they reach the same outcome.
@@ -320,7 +324,9 @@ class Findings:
 
     def _compare(self, key: Key, own: Fault, quorums: Quorums) -> None:
         case = self.reports.cases.get(key) or Case()
-        if case.votes.get(self.node_id) == own:
+        is_observed = key in self._own and key not in self.known
+        only_follows = own.is_timeout and case.verdict == own and not is_observed
+        if case.votes.get(self.node_id) == own or only_follows:
             self._unreported.pop(key, None)
             self._new.pop(key, None)
         elif self._unreported.get(key) != own:
@@ -335,6 +341,10 @@ class Findings:
             why = "Their machines differ: install the same version on all members and start"
             if own.error == MARKED:
                 why = "It was marked on this member and not on them, so the mark is removed: start"
+            elif own.is_timeout:
+                why = "The call took too long only here: raise machine_timeout_s and start"
+            elif verdict.is_timeout:
+                why = "A rescue will include the writes that this server has acknowledged. Start"
             raise Outvoted(
                 f"resource {key[1]}: this server, {self.node_id}, finds that {_text(own)}; a "
                 f"majority of the members finds that {_text(verdict)}. {why} this one again, which "

@@ -1,0 +1,63 @@
+"""Keeps a query that was interrupted from stalling the server again when its client resends it.
+
+Pure: no I/O, no clock, no randomness.
+
+A client drops its connection to a silent server long before the query is interrupted. It therefore
+misses the error, and resends the query on each new connection, which would never end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from folkmoot.core.errors import CommandError
+from folkmoot.core.state.machine_faults import MachineTimeout
+from folkmoot.core.state.resources.resource import Resource
+
+RESEND_S = 15.0
+"""The time that clients have to reconnect, counted from the server's latest interrupted query."""
+
+
+class HungQueries:
+    """The errors of the queries that were interrupted recently."""
+
+    def __init__(self) -> None:
+        self.errors: dict[str, tuple[object, CommandError]] = {}
+        """The connection that sent each query, and the query's error, by `key`."""
+        self._expires_at = 0.0
+
+    @staticmethod
+    def key(identity: str, operation: list[Any], resources: Mapping[int, Resource]) -> str:
+        """Identify a query, whether it refers to its resource by name or by ID."""
+        reference, name, args, *_ = operation
+        if type(reference) is list:
+            reference = reference[0]
+        elif reference in resources:
+            reference = resources[reference].name
+        return repr((identity, reference, name, args))
+
+    def add(self, key: str, connection: object, error: CommandError, now: float) -> None:
+        """Remember the error of an interrupted query, without its traceback."""
+        self.errors[key] = connection, type(error)(str(error))
+        self._expires_at = now + RESEND_S
+
+    def check(self, key: str, connection: object, now: float) -> None:
+        """Raise the query's earlier error, unless this connection has received that already."""
+        if now >= self._expires_at:
+            self.errors.clear()
+        elif key in self.errors:
+            sender, error = self.errors[key]
+            if sender is not connection:
+                raise error.with_traceback(None)
+            del self.errors[key]
+
+
+def is_interrupted(error: BaseException) -> bool:
+    """Return whether an error was caused by MachineTimeout."""
+    seen = set()
+    link: BaseException | None = error
+    while link is not None and id(link) not in seen and not isinstance(link, MachineTimeout):
+        seen.add(id(link))
+        link = link.__cause__ or link.__context__
+    return isinstance(link, MachineTimeout)

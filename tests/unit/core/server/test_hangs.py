@@ -1,0 +1,163 @@
+"""The time limit on calls into machines, applied to a server in the test's own main thread."""
+
+import sys
+import time
+import traceback
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot.core.server.hangs import watch
+from folkmoot.core.server.hangs.limit import CallLimit
+from folkmoot.core.state.deadlines import Deadlines
+from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.machine_faults.hung_queries import RESEND_S, HungQueries
+from folkmoot.primitives import BUILTIN_MACHINES
+from tests.support import hanging
+from tests.support.hanging import Hanging, set_hang
+from tests.support.polling import until
+
+pytestmark = pytest.mark.anyio
+LIMIT_S = 0.2
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture(autouse=True)
+def _hangs(tmp_path, monkeypatch):
+    monkeypatch.setenv("HANGS", str(tmp_path))
+    monkeypatch.setattr(hanging, "slow", lambda _: time.sleep(2 * LIMIT_S))
+    tracer = sys.gettrace()
+    yield
+    sys.settrace(tracer)  # for coverage
+
+
+@pytest.fixture
+def limit():
+    with CallLimit(LIMIT_S) as limit:
+        limit.code.add([Hanging, *BUILTIN_MACHINES])
+        yield limit
+
+
+@pytest.fixture
+async def cluster(limit):
+    async with folkmoot.open("memory://", machines=[Hanging]) as cluster:
+        await add(cluster, 1)
+        yield cluster
+
+
+async def add(cluster, count, name="total"):
+    return await cluster.resource(Hanging, name).command("add", count)
+
+
+async def get(cluster):
+    return (await cluster.resource(Hanging, "total").query("get"))[0]
+
+
+@pytest.mark.parametrize("how", hanging.INTERRUPTIBLE)
+async def test_a_hung_command_breaks_only_its_resource(cluster, how, caplog):
+    set_hang("add2", how)
+    with pytest.raises(folkmoot.ResourceBroken, match="'add' raised MachineTimeout"):
+        await add(cluster, 2)
+    assert f", in {how}\n" in caplog.text
+    assert await add(cluster, 1, "other") == 1
+    assert sys.getprofile() is None
+
+
+async def test_a_hung_hook_breaks_its_resource(cluster, caplog):
+    set_hang("on_deadline", "sleep")
+    await cluster.resource(Hanging, "total").command("remind")
+    await until(lambda: "is broken" in caplog.text)
+    with pytest.raises(folkmoot.ResourceBroken, match=r"on_deadline.* raised MachineTimeout"):
+        await get(cluster)
+
+
+@pytest.mark.parametrize("how", ["sleep", "returns_anyway"])
+async def test_a_hung_query_fails_only_that_call(cluster, how):
+    set_hang("get", how)
+    with pytest.raises(folkmoot.CommandError, match=r"Hanging\.get has not returned after 0\.2 s"):
+        await get(cluster)
+    set_hang("get", None)
+    assert await get(cluster) == 1
+
+
+def test_a_resent_query_gets_its_error_for_a_limited_time():
+    hung = HungQueries()
+    hung.add("query", "first connection", folkmoot.CommandError("hung"), 0)
+    hung.check("other query", "second connection", 1)
+    with pytest.raises(folkmoot.CommandError, match="hung"):
+        hung.check("query", "second connection", 1)
+    hung.check("query", "second connection", RESEND_S)
+    assert not hung.errors
+
+
+async def test_a_call_to_folkmoot_finishes_before_the_interruption(cluster, monkeypatch, caplog):
+    finished = []
+    monkeypatch.setattr(Deadlines, "set", lambda *_: finished.append(time.sleep(4 * LIMIT_S)))
+    set_hang("add2", "calls_folkmoot")
+    with pytest.raises(folkmoot.ResourceBroken, match="MachineTimeout"):
+        await add(cluster, 2)
+    assert finished
+    (error,) = [one.exc_info[1] for one in caplog.records if one.exc_info]
+    assert "in set_deadline" not in "".join(traceback.format_exception(error))
+
+
+async def test_a_built_in_machine_is_not_interrupted(cluster, monkeypatch):
+    finished = []
+    monkeypatch.setattr(Deadlines, "set", lambda *_: finished.append(time.sleep(2 * LIMIT_S)))
+    await cluster.map("map").set("key", 1, ttl=60)
+    assert finished
+
+
+async def test_short_calls_do_not_add_up(cluster, monkeypatch):
+    monkeypatch.setattr(hanging, "slow", lambda _: time.sleep(LIMIT_S / 20))
+    set_hang("add1", "slow")
+    async with anyio.create_task_group() as tasks:
+        for _ in range(40):
+            tasks.start_soon(add, cluster, 1)
+    assert await get(cluster) == 41
+
+
+@pytest.mark.slow
+async def test_saving_and_restoring_have_no_limit(limit, tmp_path):
+    async with folkmoot.open(tmp_path / "data", machines=[Hanging]) as cluster:
+        await add(cluster, 1)
+        _, index = await cluster.resource(Hanging, "total").query("get")
+        set_hang("snapshot", "slow")
+
+        async def is_saved():
+            return (await cluster.client.admin("snapshot_begin", index))["phase"] == "ready"
+
+        await until(is_saved)
+    for place in "restore", "constructor":
+        set_hang(place, "slow")
+    async with folkmoot.open(tmp_path / "data", machines=[Hanging]) as cluster:
+        assert await get(cluster) == 1
+
+
+async def test_an_entry_that_was_applied_never_becomes_a_fault(tmp_path):
+    async def run(limit_s, action):
+        with CallLimit(limit_s) as limit:
+            limit.code.add([Hanging])
+            async with folkmoot.open(tmp_path / "data", machines=[Hanging]) as cluster:
+                return await action(cluster)
+
+    await run(LIMIT_S, lambda cluster: add(cluster, 2))
+    set_hang("add2", "slow")
+    with pytest.raises(MachineFault, match="FOLKMOOT_MACHINE_TIMEOUT_S=0"):
+        await run(LIMIT_S / 2, get)
+    assert await run(0, get) == 2
+
+
+async def test_an_embedded_server_logs_the_stack_once(monkeypatch, caplog):
+    monkeypatch.setattr(watch, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(watch, "WARN_S", 0.05)
+    async with folkmoot.open("memory://", machines=[Hanging]) as cluster:
+        set_hang("add2", "slow")
+        assert await add(cluster, 2) == 2
+    assert caplog.text.count("Hanging.add has not returned") == 1
+    assert "time.sleep(2 * LIMIT_S)" in caplog.text
