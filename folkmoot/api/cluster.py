@@ -62,6 +62,8 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.addresses import Addresses
+from folkmoot.core.session.renewal import Credential
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resources.directory import Directory
@@ -191,6 +193,8 @@ class Cluster:
         """Where it runs, once it was started."""
         self._node: Node | None = None
         """The embedded server, while clients can connect to it."""
+        self._inherited: Addresses | None = None
+        """What the client from which this one was derived had learned of the cluster."""
         self._closing = Closing(self._client.requests.all, [self._client])
         self._leaving: Waiter[bool]
         """Done when it is to end: whether in a hurry."""
@@ -276,6 +280,8 @@ class Cluster:
             elif self._addresses is not None:
                 transport = await self._reach_server(stack, self._transport())
                 self._client.use(self._addresses, transport)
+                if self._inherited is not None:
+                    self._client.core.connector.addresses.inherit(self._inherited)
                 if self._shared_dir and self._client.config.session_lifetime == "process":
                     self._client.proofs = SessionProofs(self._shared_dir)
             else:
@@ -343,10 +349,16 @@ class Cluster:
             return open_transport(self._shared_dir, self._machines)
         if surroundings is not None:
             return surroundings.transport()
+        from folkmoot.transport.client_token import ClientToken
         from folkmoot.transport.credentials import credentials_in
         from folkmoot.transport.tcp import TcpTransport
 
-        return TcpTransport(credentials=credentials_in(with_certificates(self._client.config.tls)))
+        tls = with_certificates(self._client.config.tls)
+        credentials = credentials_in(tls)
+        if credentials is not None and not tls.token:  # a token that is given as text cannot change
+            token, renewal = ClientToken(tls), self._client.core.connector.renewal
+            renewal.follow(lambda: Credential(token.current(), credentials.ends_at))
+        return TcpTransport(credentials=credentials)
 
     # primitives
 
@@ -1071,9 +1083,28 @@ class Cluster:
         return self._addresses is None
 
     def again(self) -> Cluster:
-        """Return a new, unstarted `Cluster` with the same addresses and settings."""
+        """Return a new, unstarted `Cluster` with the same addresses and settings.
+
+        It inherits the members and the cluster ID that this one has learned.
+        """
         config = self._client.config
-        return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
+        copy = Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
+        copy._inherited = self._learned()
+        return copy
+
+    def _learned(self) -> Addresses | None:
+        """Return what a derived client should inherit, or None if it should start from the URL.
+
+        A closed client passes on its knowledge only if the URL is outdated. Otherwise the URL is
+        the better guide, because the cluster may since have been restored under a new ID.
+        """
+        core = self._client.core
+        known = core.connector.addresses.cluster
+        if self._shared_dir or not known.id or set(known.given) != set(self._addresses or ()):
+            return self._inherited  # no server of the URL has served this client
+        if core.state is ConnectionState.CLOSED and not (known.outdated or known.has_moved):
+            return None
+        return core.connector.addresses
 
     def _with_process_lifetime(self) -> Cluster | None:
         """Return an unstarted copy with the process lifetime, if that would change anything."""

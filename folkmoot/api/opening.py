@@ -97,7 +97,8 @@ def open(
         tls: The directory created by `folkmoot certs issue client NAME`. The default is
             `FOLKMOOT_TLS_DIRECTORY`.
         token: A `CLUSTER:SECRET` token to use instead of a client certificate; `tls` then needs
-            only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`.
+            only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`. To renew a token without a restart,
+            set `FOLKMOOT_TLS_TOKEN_FILE` instead.
         require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
         session_lifetime: With `"process"`, a session on `shared://` keeps its grants through any
             stall, and loses them as soon as the process exits. The default is that of `config`,
@@ -211,7 +212,10 @@ def _with_arguments(
     if name:
         config = attrs.evolve(config, name=name)
     if token:
-        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token, token_file=""))
+    if config.tls.token_file:
+        path = str(anchored(config.tls.token_file))
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token_file=path))
     directory = anchored(os.fspath(tls or config.tls.directory))
     if directory != config.tls.directory:
         config = attrs.evolve(config, tls=attrs.evolve(config.tls, directory=directory))

@@ -5,7 +5,7 @@ import os
 import re
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -15,6 +15,7 @@ import attrs
 import folkmoot
 from folkmoot import ConnectionState
 from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
+from folkmoot.core.session.addresses import Addresses
 from folkmoot.gateway.problems import disconnected, draining, overloaded, unauthorized
 from folkmoot.gateway.quota import Quota
 from folkmoot.gateway.settings import Settings
@@ -85,6 +86,8 @@ class ClientPool:
         self._verifying: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._token_prefix = ""
+        self._last_evicted: folkmoot.Cluster | None = None
+        """The closed client that remembers the cluster's members while no session is open."""
         self._closed = asyncio.Event()
 
     @property
@@ -101,6 +104,12 @@ class ClientPool:
     def has_sessions(self) -> bool:
         """Whether any session is connected or reconnecting."""
         return not all(one.is_closed for one in self._clients.values())
+
+    @property
+    def members(self) -> Sequence[str]:
+        """The members' addresses as the sessions last saw them. Empty if only the URL is known."""
+        learned = self._learned()
+        return () if learned is None else learned.cluster.members
 
     async def start(self) -> None:
         """Open the anonymous client, if any. The cluster need not be up yet."""
@@ -185,7 +194,8 @@ class ClientPool:
                 await asyncio.wait_for(self._closed.wait(), idle_s / 4)
 
     def _evict(self, token: str) -> None:
-        self._track(asyncio.create_task(self._clients.pop(token).cluster.close()))
+        self._last_evicted = self._clients.pop(token).cluster
+        self._track(asyncio.create_task(self._last_evicted.close()))
 
     def _track(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
@@ -199,6 +209,14 @@ class ClientPool:
             # It owns no grants, so a long timeout only lets requests outlast an outage.
             session_timeout_s=settings.max_ttl_s / (1 - base.drift_margin),
             operation_timeout_s=settings.timeout_s,
-            tls=attrs.evolve(base.tls, token=token),
+            tls=attrs.evolve(base.tls, token=token, token_file=""),
         )
-        return folkmoot.open(settings.url, config=config)
+        cluster = folkmoot.open(settings.url, config=config)
+        cluster._inherited = self._learned()  # noqa: SLF001 - deliberately not public
+        return cluster
+
+    def _learned(self) -> Addresses | None:
+        """Return what the best informed session knows of the cluster's ID and members."""
+        clients = sorted(self._clients.values(), key=lambda one: (not one.is_closed, one.used_at))
+        best = clients[-1].cluster if clients else self._last_evicted
+        return None if best is None else best._learned()  # noqa: SLF001 - deliberately not public

@@ -16,7 +16,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
 from folkmoot.settings.config_sources import SETTINGS, Setting, client_from_environment, from_text
 
-_TLS = (SETTINGS["tls.directory"], SETTINGS["tls.token"])
+_TLS = (SETTINGS["tls.directory"], SETTINGS["tls.token"], SETTINGS["tls.token_file"])
 _CLIENT = tuple(one for one in SETTINGS.values() if one.owner is ClientConfig)
 
 _known: set[str] = set()

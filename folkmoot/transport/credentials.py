@@ -31,6 +31,7 @@ from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
 from folkmoot.system.ownership import secret_advice
+from folkmoot.transport.client_token import ClientToken
 
 logger = loggers.transport
 
@@ -369,7 +370,7 @@ def credentials_in(config: TlsConfig, *, of_server: bool = False) -> Credentials
     Raises ConfigError if they are unusable, or if a server is given a client's certificate.
     """
     config.check_token()
-    cluster = "" if of_server else config.token.partition(":")[0]
+    cluster = "" if of_server else ClientToken(config).cluster
     found = Credentials(config.directory, anonymous_in=cluster) if config.directory else None
     if of_server and found is not None and not found.subject.startswith(NODE):
         raise ConfigError(

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 URL_VARIABLE = "FOLKMOOT_URL"
 DEFAULT_URL = "folkmoot://127.0.0.1:7400"
+_PATH_SETTINGS = "data_dir", "storage.keyring", "tls.directory", "tls.token_file", "audit.directory"
+"""In a configuration file, these paths are relative to the file."""
 CONFIG_MIB_MAX = 16
 DEFAULT_TIMEOUT_S = 10.0
 VERBATIM = "folkmoot.verbatim"
@@ -143,7 +145,7 @@ class Options:
                 raise ConfigError(f"{self.config}: {error.strerror}") from None
             except UnicodeDecodeError as error:
                 raise ConfigError(f"{self.config}: {error}; save the file as UTF-8") from None
-            for name in ("data_dir", "storage.keyring", "tls.directory", "audit.directory"):
+            for name in _PATH_SETTINGS:
                 if (kept := document.get(name)) and kept.value:
                     path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)
                     document[name] = config_sources.Given(path, kept.origin)

@@ -21,6 +21,7 @@ from folkmoot.core.errors import ConnectionLost, RemoteProtocolError, from_wire
 from folkmoot.core.protocol.client_frames import DIRECTORY, FrameType, decode, encode, hello_frame
 from folkmoot.settings.config_sources import client_from_environment
 from folkmoot.transport.address import cause_of, parse_address
+from folkmoot.transport.client_token import ClientToken
 from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.secure_stream import SecureStream
@@ -87,7 +88,8 @@ class Conversation:
 
     async def greet(self, who: Expected) -> None:
         """Say who we are. Where a certain member is expected, wait until it has said who it is."""
-        await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, _tls().token))
+        token = ClientToken(_tls()).current()
+        await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, token))
         if who.node_id:
             self._passed_over.remove(FrameType.WELCOME)
             _, _, node_id, *_ = await self._next(FrameType.WELCOME, self._timeout_s)

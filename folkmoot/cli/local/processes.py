@@ -313,7 +313,7 @@ def local_cluster(
 @contextlib.contextmanager
 def _client_of(cluster: LocalCluster) -> Iterator[None]:
     """Let this process be a client of that cluster, if certificates are asked for there."""
-    names = TLS_VARIABLE, "FOLKMOOT_TLS_TOKEN"
+    names = TLS_VARIABLE, "FOLKMOOT_TLS_TOKEN", "FOLKMOOT_TLS_TOKEN_FILE"
     before = {name: os.environ.pop(name) for name in names if name in os.environ}
     try:
         if cluster.certificate is not None:

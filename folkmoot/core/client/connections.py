@@ -13,9 +13,11 @@ import anyio
 from anyio.abc import TaskGroup
 
 from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import FolkmootError, Unavailable
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.effects import SessionEffects
+from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.core.session.session import SessionClient
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
@@ -32,6 +34,8 @@ Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
 """
 POLL_INTERVAL_S = 0.1
 """The interval for checking whether more of an incomplete frame has arrived."""
+_outdated_urls: set[tuple[str, ...]] = set()
+"""The address lists that this process, or the parent that forked it, has reported as outdated."""
 
 
 class Connection:
@@ -155,6 +159,8 @@ class Connections:
             self._transport.prefetch([*cluster.given, *cluster.members])
         if now >= self.poll_at:
             self.poll_at = now + POLL_INTERVAL_S
+            if core.bound and cluster.outdated:
+                _warn_of_outdated_url(cluster)
             for number, connection in self._by_number.items():
                 if connection.link is not None and (size_bytes := connection.link.unfinished_bytes):
                     core.receiving(number, size_bytes, now)
@@ -192,6 +198,19 @@ class Connections:
     def forget(self) -> None:
         """Forget all connections without closing them. After a fork, they belong to the parent."""
         self._by_number.clear()
+
+
+def _warn_of_outdated_url(cluster: OwnCluster) -> None:
+    if (given := tuple(cluster.given)) not in _outdated_urls:
+        _outdated_urls.add(given)
+        loggers.client.warning(
+            "this process's URL is outdated: the cluster no longer has a member at %s. The process "
+            "follows the cluster, but may not find it after a restart. Put the current members in "
+            "the URL: %s",
+            ", ".join(cluster.outdated),
+            ",".join(sorted(cluster.members)),
+            extra={"folkmoot_event": "outdated_url"},
+        )
 
 
 async def _connect(

@@ -749,8 +749,8 @@ class SessionDriver(ABC, Generic[Handle]):
             self._connections.send(effects.send)
         if (effects.connect or effects.disconnect) and self._connections.perform(effects):
             self._wakeup.set()
-        for warning in effects.warnings:
-            logger.warning("%s", warning, extra={"folkmoot_event": "outage"})
+        for event, warning in effects.warnings:
+            logger.warning("%s", warning, extra={"folkmoot_event": event})
         for operation in effects.answers:
             operation.finished()
         for request in effects.admin:

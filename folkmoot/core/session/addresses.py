@@ -42,6 +42,7 @@ from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import FolkmootError, OtherCluster, PermissionDenied, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.session.own_cluster import OwnCluster
+from folkmoot.core.session.renewal import Credential
 
 NEVER = float("inf")
 _CAUSES_MAX = 32
@@ -158,6 +159,10 @@ class Peer:
     """Whether the connection only checks which cluster the address belongs to."""
     is_standby: bool = False
     """Whether the connection is kept idle for a failover (see standby.py)."""
+    renewed: Credential | None = attrs.field(default=None, repr=False)
+    """The new credential, if the connection was opened to try it (see renewal.py)."""
+    credential: Credential = attrs.field(factory=Credential, repr=False)
+    """The credential with which HELLO was sent."""
     expected_leader: int = 0
     """The node ID of the leader expected at this address, or 0 if no leader hint led here."""
     node_id: int = 0
@@ -245,6 +250,12 @@ class Addresses:
         self._referrer: Peer | None = None
         """A server that named a leader and then timed out. The next attempt goes to that leader."""
 
+    def inherit(self, other: Addresses) -> None:
+        """Start with what another client with the same given addresses knows of its cluster."""
+        self.cluster.inherit(other.cluster)
+        self._advertised, self._served = list(other._advertised), set(other._served)
+        self.causes = {**dict.fromkeys(other.cluster.outdated, "not a member"), **other.causes}
+
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
         referrer, self._referrer = self._referrer, None
@@ -297,6 +308,7 @@ class Addresses:
         """Record the leader that a server reports. `leader_id` is 0 if it knows of none."""
         peer.leader_id, peer.leader_address = leader_id, leader_address
         self._leader_address = leader_address or self._leader_address
+        self.cluster.advertised(leader_address)
         if leader_id not in (0, self._leader):
             wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._herd_size / _MOVES_PER_S))
             if self._herd_size > _SMALL_HERD:
@@ -346,8 +358,17 @@ class Addresses:
         The delay lets other clients finish their failover first, and spreads out the TLS
         handshakes.
         """
-        spread_s = self._rng.uniform(0.0, self._herd_size / _MOVES_PER_S)
-        return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
+        return min(self._config.session_timeout_s, _WAIT_MAX_S) + self.spread_s()
+
+    def spread_s(self) -> float:
+        """Return a random delay that keeps the cluster's clients from all connecting at once."""
+        return self._rng.uniform(0.0, self._herd_size / _MOVES_PER_S)
+
+    def for_renewal(self, current: Peer, renewed: Credential) -> Peer:
+        """Begin an attempt that presents a renewed credential to the current server."""
+        peer = self._begin(current.address)
+        peer.renewed = renewed
+        return peer
 
     def for_standby(self, current: Peer) -> Peer:
         """Begin an attempt at a standby connection, at a random address other than the current one
@@ -532,17 +553,26 @@ class Addresses:
         elif isinstance(error, OtherCluster):
             self.cluster.refused(peer.address, is_check=peer.is_check)
 
+    def take_denial(self) -> PermissionDenied | None:
+        """Return and forget the denial that would otherwise end the client, if there is one."""
+        error = self.fatal_error()
+        if not isinstance(error, PermissionDenied):
+            return None
+        self._denied.clear()
+        return error
+
     def fatal_error(self) -> FolkmootError | None:
         """Return the error that makes further attempts pointless, or None if there is none."""
-        if self._denied and 2 * len(self._denied.keys() & set(self.cluster.given)) > len(
-            self.cluster.given
-        ):
+        if self._denied:
             # A majority is required because one server's access rules may be out of date.
-            return PermissionDenied(next(iter(self._denied.values())))
+            deciding = self.cluster.deciding
+            if 2 * len(self._denied.keys() & deciding) > len(deciding):
+                return PermissionDenied(next(iter(self._denied.values())))
         return self.cluster.fatal_error()
 
     def note(self, peer: Peer, reason: str) -> None:
         """Record the reason for a failure at the peer's address."""
+        self.cluster.failed(peer.address)
         if len(self.causes) < _CAUSES_MAX or peer.address in self.causes:
             self.causes[peer.address] = reason
 
@@ -557,6 +587,7 @@ class Addresses:
         if type(others) is not list or not all(type(other) is str for other in others):
             raise RemoteProtocolError(f"{peer.address} sent an invalid list of member addresses")
         self.cluster.members = [peer.address, *others[:_ADVERTISED_MAX]]
+        self.cluster.advertised(*others[:_ADVERTISED_MAX])
         for member in (peer.address, *others):
             is_new = member not in self.cluster.given and member not in self._advertised
             if is_new and 0 < len(member) <= _ADDRESS_CHARACTERS_MAX:

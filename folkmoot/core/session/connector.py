@@ -10,8 +10,10 @@ read* shows that it reaches a quorum.
     connect -> HELLO -> WELCOME -> test read -> response -> resume the session
 
 A trial that is refused, lost or too slow at any step ends without affecting the application. There
-are four reasons to start one:
+are five reasons to start one:
 
+- The client's token or certificate was renewed (see `renewal.py`). The trial goes to the current
+  server.
 - The client needs a standby connection (see `standby.py`). The trial is parked at WELCOME.
 - A given address is not known to belong to this cluster (see `own_cluster.py`). The trial ends at
   WELCOME. A new client waits for these checks before it opens a session.
@@ -34,11 +36,12 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from folkmoot.core.errors import FolkmootError, RemoteProtocolError, from_wire
+from folkmoot.core.errors import FolkmootError, PermissionDenied, RemoteProtocolError, from_wire
 from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameType, hello_frame
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
+from folkmoot.core.session.renewal import Renewal
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
 
@@ -89,6 +92,7 @@ class Connector:
         self.trials: dict[int, Peer] = {}
         """The trial connections by number, oldest first."""
         self.standby = Standby(addresses)
+        self.renewal = Renewal(token)
         self.number = 0
         self.is_waiting = False
         """Whether WELCOME has arrived, but the session cannot open until the client has checked
@@ -100,7 +104,6 @@ class Connector:
         """The pending effects, shared with `SessionClient`."""
         self._session = session
         self._name = name
-        self._token = token
         self._stagger_at = NEVER
         """When a parallel connection attempt may start, if no attempt makes progress
         before then.
@@ -134,7 +137,8 @@ class Connector:
         if peer is not None:
             peer.is_accepted = peer.is_connected = True
             self._begin_step(peer, now)
-            hello = hello_frame(self.addresses.cluster.id, self._name, self._token)
+            peer.credential = peer.renewed or self.renewal.in_use
+            hello = hello_frame(self.addresses.cluster.id, self._name, peer.credential.token)
             self.effects.send.append((number, hello))
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
@@ -152,7 +156,8 @@ class Connector:
 
     def refused(self, peer: Peer, error: FolkmootError, now: float) -> None:
         """Handle a server's refusal of the client."""
-        if not peer.is_standby:
+        has_another = isinstance(error, PermissionDenied) and self.renewal.replace(peer.credential)
+        if not (peer.is_standby or has_another):
             self.addresses.refused(peer, error)
         self.drop(peer.number, f"refused: {error}", now)
 
@@ -239,6 +244,7 @@ class Connector:
         if self.current.ready_at is None:
             self._cancel_trials("not needed any more")
         self.addresses.ready(self.current, now)
+        self.renewal.in_use = self.current.credential
         self.doubt.set_limit(self.addresses.response_timeout_s)
         self.standby.plan(self.current, now)
         self._drop_useless_standby(now)
@@ -261,6 +267,8 @@ class Connector:
             self._attempt_in_parallel(now)
         if now >= self._standby_at:
             self._open_standby(now)
+        if now >= self._renewal_at(may_move=may_move):
+            self._poll_credential(now)
         if is_bound and not self.doubt.is_unresponsive:
             if self.outage.since is not None:
                 self._end_outage(now)
@@ -272,6 +280,7 @@ class Connector:
     def deadline(self, *, may_move: bool) -> float:
         """When `tick` must be called next."""
         due = min(self._attempt_at(may_move=may_move), self._parallel_at)
+        due = min(due, self._renewal_at(may_move=may_move))
         for trial in self.trials.values():
             due = min(due, trial.trial_until)
         return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
@@ -319,6 +328,8 @@ class Connector:
         peer = self.standby.peer
         if peer is not None and peer.node_id == self.node_id:
             self.drop(peer.number, "the session is on the same server", now)
+        elif peer is not None and peer.credential != self.renewal.in_use:
+            self.drop(peer.number, "its credential was renewed", now)
 
     def _has_switched_cluster(self, seen_id: bytes) -> bool:
         """Whether a client that never had a session has switched from cluster `seen_id` to another.
@@ -369,13 +380,27 @@ class Connector:
         self._begin_step(peer, now)
 
     @property
-    def _standby_at(self) -> float:
-        """When to open a standby connection. It is NEVER while a trial connection is in progress,
-        or the session has no responsive server.
-        """
+    def _is_settled(self) -> bool:
+        """Whether the session is on a responsive server, and no trial connection is in progress."""
         is_served = self.current is not None and self.current.ready_at is not None
-        is_free = not self.trials and not self.doubt.is_unresponsive
-        return self.standby.due_at if is_served and is_free else NEVER
+        return is_served and not self.trials and not self.doubt.is_unresponsive
+
+    @property
+    def _standby_at(self) -> float:
+        """When to open a standby connection, or NEVER."""
+        return self.standby.due_at if self._is_settled else NEVER
+
+    def _renewal_at(self, *, may_move: bool) -> float:
+        """When to check for a renewed token or certificate, or NEVER."""
+        return self.renewal.due_at if may_move and self._is_settled else NEVER
+
+    def _poll_credential(self, now: float) -> None:
+        """Start a trial connection if the client's token or certificate was renewed."""
+        assert self.current is not None, "a renewal without a connection"
+        if renewed := self.renewal.poll(now, self.addresses.spread_s()):
+            peer = self.addresses.for_renewal(self.current, renewed)
+            self._add_trial(peer, now)
+            self.effects.connect.append((peer.number, peer.address))
 
     def _open_standby(self, now: float) -> None:
         assert self.current is not None, "a standby without a present connection"
@@ -486,7 +511,13 @@ class Connector:
             self.standby.take()
             self.standby.postpone(now)
             return
-        if not peer.is_standby:
+        if peer.renewed and peer is not self.current:
+            text = (
+                f"{peer.address} did not accept the renewed token or certificate ({reason}); the "
+                "client keeps its connection, and will try again"
+            )
+            self.effects.warnings.append(("renewal", text))
+        elif not peer.is_standby:
             self.addresses.failed(peer, reason, now, self._session.freshness(now))
         if self.trials.pop(peer.number, None):
             return
@@ -506,6 +537,7 @@ class Connector:
         current = self.current
         assert current is not None, "a trial without a present connection"
         why = "it leads" if trial.expected_leader else f"{current.address} does not serve"
+        why = "the credential was renewed" if trial.renewed else why
         self._disconnect(current, f"moving to {trial.address}: {why}")
         self._set_current(trial)
         self._session.left()
@@ -548,7 +580,7 @@ class Connector:
         since = self.outage.since
         assert since is not None, "nothing to say"
         text = f"the cluster has been unavailable for {now - since:.1f} s; retrying"
-        self.effects.warnings.append(f"{text}; {self.addresses.describe()}")
+        self.effects.warnings.append(("outage", f"{text}; {self.addresses.describe()}"))
         self.outage.warned(now)
 
     def _end_outage(self, now: float) -> None:
@@ -556,7 +588,7 @@ class Connector:
         self.outage.end()
         if has_warned and since is not None:
             text = f"reconnected after {now - since:.1f} s to {self.address}"
-            self.effects.warnings.append(text)
+            self.effects.warnings.append(("outage", text))
 
 
 def _progress(trial: Peer) -> tuple[bool, bool, bool, int]:

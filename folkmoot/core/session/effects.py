@@ -48,8 +48,8 @@ class SessionEffects:
         """Admin requests that are done."""
         self.notices: list[StateChange | Event] = []
         """State changes and events, in the order in which they happened."""
-        self.warnings: list[str] = []
-        """Warnings for the application's log."""
+        self.warnings: list[tuple[str, str]] = []
+        """Warnings for the application's log, as (event name, text)."""
 
 
 @lazy_attrs.define

@@ -12,6 +12,10 @@ first round of checks. Addresses that did not respond are checked again at growi
 
 Until it has a session, the client may switch to another cluster at a given address, because the
 first server may have been left over from a dead cluster. The checks then start over.
+
+Members can be replaced while a client runs, so a given address can become *outdated*. From then on,
+only the current members can end the client, because anything may answer at the old address. A
+client that is derived from another, as in a fork, inherits the members and the cluster's ID.
 """
 
 from __future__ import annotations
@@ -21,6 +25,8 @@ from collections.abc import Sequence
 
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import OtherCluster, RemoteProtocolError
+
+_ADVERTISED_MAX = 256
 
 
 class OwnCluster:
@@ -37,6 +43,12 @@ class OwnCluster:
         """The cluster ID in the latest accepted WELCOME. Equal to `id` once that is set."""
         self.members: Sequence[str] = ()
         """The members' addresses, as last advertised."""
+        self._advertised: set[str] = set()
+        """The addresses that the cluster has advertised. A load balancer's is not among them."""
+        self._first_members: set[str] = set()
+        """The addresses that the cluster had advertised when it first served the client."""
+        self._failed: set[str] = set()
+        """Given addresses that have failed since this cluster last answered there."""
         self.is_checked = False
         """Whether the first round of asking the configured addresses for their cluster IDs is over,
         or none was needed.
@@ -45,7 +57,7 @@ class OwnCluster:
         self._ours: set[str] = set()
         """Given addresses at which this cluster has answered."""
         self._foreign: set[str] = set()
-        """Given addresses whose latest response came from another cluster."""
+        """Given and members' addresses whose latest response came from another cluster."""
         self._silent: set[str] = set()
         """Addresses that have not responded in this round of checks."""
         self._mismatched_address = ""
@@ -55,6 +67,59 @@ class OwnCluster:
         """The error message for the last server that reported an unexpected cluster name."""
         self._rollback = ""
         """The error message, once the cluster has lost something that it had acknowledged."""
+
+    def inherit(self, other: OwnCluster) -> None:
+        """Belong to the cluster that has served another client with the same given addresses.
+
+        Those addresses need no checks, because servers refuse a client with another cluster's ID.
+        """
+        self.id = self.seen_id = other.id
+        self.members = list(other.members)
+        self._advertised, self._failed = set(other._advertised), set(other._failed)
+        self._first_members = other._first_members
+        self.is_checked, self.next_round.at = True, math.inf
+
+    def advertised(self, *addresses: str) -> None:
+        """Record addresses that a server has named as its cluster's."""
+        if len(self._advertised) > _ADVERTISED_MAX:
+            self._advertised &= {*self.given, *self.members}
+        self._advertised.update(filter(None, addresses))
+
+    def failed(self, address: str) -> None:
+        """Record that a connection or attempt has failed."""
+        if address in self.given:
+            self._failed.add(address)
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether all members that the client first knew have left."""
+        return self._knows_members and self._first_members.isdisjoint(self.members)
+
+    @property
+    def outdated(self) -> list[str]:
+        """The given addresses that no longer belong to a member.
+
+        An address that was never advertised may be a load balancer's or an alias. It counts only if
+        the whole cluster has moved and the address has failed.
+        """
+        if not self._knows_members:
+            return []
+        suspects = self._advertised | self._failed if self.has_moved else self._advertised
+        return [one for one in self.given if one in suspects and one not in self.members]
+
+    @property
+    def _knows_members(self) -> bool:
+        """Whether `members` has every member's own address.
+
+        A server lists only the other members. Its own entry is the address that the client dialed,
+        which may be an alias.
+        """
+        return bool(self.id and self.members) and self.members[0] in self._advertised
+
+    @property
+    def deciding(self) -> set[str]:
+        """The addresses whose refusals can end the client."""
+        return set(self.members if self.outdated else self.given)
 
     def accept_any_name(self) -> None:
         """Expect no particular cluster name, because a test's server replaces the cluster."""
@@ -95,8 +160,9 @@ class OwnCluster:
             self._foreign.clear()
         elif cluster_id != self.seen_id:
             self._switch_cluster(address, cluster_id, is_check=is_check)
+        self._foreign.discard(address)
+        self._failed.discard(address)
         if address in self.given:
-            self._foreign.discard(address)
             self._ours.add(address)
 
     def _switch_cluster(self, address: str, cluster_id: bytes, *, is_check: bool) -> None:
@@ -114,17 +180,19 @@ class OwnCluster:
             )
         self.seen_id, self.is_checked, self.next_round = cluster_id, False, Reminder(-math.inf)
         self._ours.clear()
+        self._advertised.clear()
         self._silent.clear()
 
     def served(self) -> None:
         """Bind the client to the cluster last seen, which has given it a session."""
         self.id, self.is_checked = self.seen_id, True
+        self._first_members = self._first_members or set(self._advertised)
 
     def refused(self, address: str, *, is_check: bool) -> None:
         """Record that the server at `address` belongs to another cluster."""
-        if address in self.given:
+        if address in self.given or address in self.members:
             self._foreign.add(address)
-            if is_check:
+            if is_check and address not in self.outdated:
                 self._mismatched_address = address
 
     def rolled_back(self, address: str, evidence: str) -> None:
@@ -141,10 +209,10 @@ class OwnCluster:
     @property
     def to_check(self) -> list[str]:
         """The configured addresses to ask for their cluster ID in this round of checks. Excludes
-        those that are confirmed, are advertised by the cluster, or have already failed in this
-        round.
+        those that are confirmed, are advertised by the cluster, are outdated, or have already
+        failed in this round.
         """
-        done = self._ours.union(self.members, self._silent)
+        done = self._ours.union(self.members, self._silent, self.outdated)
         return [address for address in self.given if address not in done]
 
     def check_failed(self, address: str) -> None:
@@ -170,7 +238,7 @@ class OwnCluster:
                 f"{self._mismatched_address} belongs to another cluster than the other "
                 "addresses: correct the list, or clients may connect to different clusters"
             )
-        if self._foreign and self._foreign.issuperset(self.given):
+        if self._foreign and self._foreign.issuperset(self.deciding):
             return OtherCluster(
                 self._wrong_name
                 or "a different cluster now answers at all of this client's addresses, as after a "

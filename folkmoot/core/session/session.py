@@ -343,9 +343,13 @@ class SessionClient:
             self.abandon("closed by the client without a connection", now)
         if self.state is ConnectionState.CONNECTED and now >= self.signs.at_risk_at:
             self.suspend("heartbeats are not acknowledged")
-        why = self.connector.addresses.fatal_error()
-        if why:
-            self._effects.warnings.append(f"this client is closing: {why}")
+        addresses = self.connector.addresses
+        # A client that has been served waits for a new token in its file, instead of closing.
+        awaits_token = self.connector.renewal.has_token_file and addresses.cluster.id
+        if awaits_token and (denial := addresses.take_denial()):
+            self.fail_waiting(denial)
+        if why := addresses.fatal_error():
+            self._effects.warnings.append(("outage", f"this client is closing: {why}"))
             self.abandon(str(why), now)
         if self._running:
             self.connector.tick(now, is_bound=self.bound, may_move=self._may_move)

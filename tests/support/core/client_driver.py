@@ -97,7 +97,7 @@ class Driver:
                 self.trial_sent.extend(decode_sent(data))
         self.disconnects.extend(reason for _, reason in effects.disconnect)
         self.connecting.extend(address for _, address in effects.connect)
-        self.warnings.extend(effects.warnings)
+        self.warnings.extend(text for _, text in effects.warnings)
         self.answers.extend(effects.answers)
         for operation in effects.answers:
             operation.finished()

@@ -314,3 +314,30 @@ def test_a_server_must_report_the_configured_cluster_name(name, cause, is_final)
     assert client.is_dropped is bool(cause)
     assert cause in "".join(client.disconnects)
     assert ("client.cluster is 'prod'" in str(client.core.closed("was closed"))) is is_final
+
+
+@pytest.mark.parametrize(
+    ("given", "members", "failed", "outdated"),
+    [
+        ("abc", "abc", "c", ""),
+        ("abc", "abd", "", "c"),
+        ("abc", "def", "", "abc"),
+        ("L", "abd", "L", ""),  # L is a load balancer, which is never advertised
+        ("L", "def", "", ""),
+        ("L", "def", "L", "L"),
+        ("La", "Lbc", "", ""),  # the balancer leads to a, which does not list itself
+    ],
+)
+def test_outdated_addresses(given, members, failed, outdated):
+    parent = OwnCluster(list(given))
+    parent.welcomed(given[0], CLUSTER, (), is_check=False)
+    parent.advertised(*"abc")
+    parent.served()
+    parent.members = list(members)
+    parent.advertised(*members.replace("L", ""))
+    parent.failed(failed)
+    fork = OwnCluster(list(given))
+    fork.inherit(parent)
+    for one in parent, fork:
+        assert (one.id, one.outdated) == (CLUSTER, list(outdated))
+        assert one.deciding == set(members if outdated else given)

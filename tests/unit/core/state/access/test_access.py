@@ -417,6 +417,20 @@ def test_another_token_with_its_secret_does_not_keep_a_session_alive() -> None:
     assert session.last_seen == seen_at
 
 
+@pytest.mark.parametrize(
+    ("level", "who", "token", "owner"),
+    [(7, ANN, b"b", b"b"), (6, ANN, b"b", b"a"), (7, ANN, b"c", b"a"), (7, "client/x", b"b", b"a")],
+)
+def test_session_passes_only_to_a_valid_token_of_its_identity(level, who, token, owner):
+    world = World()
+    world.mux.levels = {"": level}
+    world.root.do(0, "add_token", ANN, b"a" * 32, 1000)
+    world.root.do(0, "add_token", who, b"b" * 32, 1000)
+    opened = world.batch(encode_open(b"secret", 1000, "", "", ANN, b"a" * 32)).opened[0]
+    world.batch(encode_open(b"secret", 1000, "", "", who, token * 32))
+    assert world.mux.sessions.holder(opened.session_id).token_hash == owner * 32
+
+
 @pytest.mark.parametrize("who", ["node/1", "client/*", "local", ""])
 def test_a_token_is_for_one_client(who: str) -> None:
     assert code(World().root.do(0, "add_token", who, bytes(32), 1000)) == "bad_command"

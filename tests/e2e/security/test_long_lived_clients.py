@@ -1,0 +1,130 @@
+"""A process outlives its first token and the servers in its URL."""
+
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+
+import httpx
+import pytest
+from anyio.from_thread import start_blocking_portal
+
+import folkmoot.sync
+from folkmoot import ClientConfig, Node, NodeConfig, TlsConfig
+from folkmoot.cli.local.processes import plan
+from folkmoot.core.config import JoinConfig
+from folkmoot.core.errors import NotAMember
+from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.session import renewal
+from folkmoot.gateway.settings import Limits
+from folkmoot.settings import certificates
+from tests.support.cli.runner import cli
+from tests.support.gateway.harness import running
+from tests.support.nodes import has_settled
+from tests.support.polling import wait_until
+
+FORKING = """
+import os, sys, folkmoot.sync
+counter = folkmoot.sync.open().counter("visits")
+print(counter.add(1), flush=True)
+sys.stdin.readline()
+counter.get()
+if not os.fork():
+    print(counter.add(1, timeout=20), flush=True)
+    os._exit(0)
+os.wait()
+"""
+
+
+class Site:
+    """One server with TLS, which can be replaced by one at another address."""
+
+    def __init__(self, directory, stack):
+        self.directory, self.stack, self.places = directory, stack, plan(2, 0)
+        self.portal = stack.enter_context(start_blocking_portal())
+        certificates.make_authority(directory, "here")
+        self.root = str(certificates.issue(directory, "client", "root")[0])
+        self.first = stack.enter_context(ExitStack())
+        self.node = self.start(self.first, "first", self.places[0])
+        self.url = f"folkmoot://{self.node.client_address}"
+
+    def start(self, stack, name, place, **settings):
+        config = NodeConfig(
+            data_dir=str(self.directory / name),
+            peer_address=place.peer_address,
+            client_address=place.client_address,
+            tls=TlsConfig(directory=str(certificates.issue(self.directory, "node", name)[0])),
+            **settings,
+        )
+        stack.enter_context(suppress(NotAMember))
+        return stack.enter_context(self.portal.wrap_async_context_manager(Node(config)))
+
+    def move(self):
+        """Replace the server, and let another cluster take its address."""
+        join = JoinConfig(addresses=self.node.client_address, replaces=1)
+        self.node = self.start(self.stack, "second", self.places[1], join=join)
+        wait_until(lambda: self.portal.call(has_settled, self.node, [2]))
+        self.first.close()
+        self.start(self.stack, "stranger", self.places[0])
+
+    def run(self, line):
+        return cli(line, url=f"folkmoot://{self.node.client_address}").out.strip()
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    with ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        monkeypatch.setenv("FOLKMOOT_URL", site.url)
+        monkeypatch.setenv("FOLKMOOT_TLS_DIRECTORY", site.root)
+        yield site
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+def test_fork_and_gateway_follow_a_moved_cluster(site):
+    tokens = {name: site.run(f"token issue {name}") for name in ("busy", "quiet")}
+    gateway = running(site.url, client=ClientConfig.from_environment(), limits=Limits(tokens=1))
+    api = site.stack.enter_context(site.portal.wrap_async_context_manager(gateway))
+
+    def get(name):
+        url = f"{api.gateway.address}/v1/counters/visits"
+        headers = {"Authorization": f"Bearer {tokens[name]}"}
+        return httpx.get(url, headers=headers, trust_env=False, timeout=40)
+
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", FORKING], text=True, **pipes) as parent:
+        assert parent.stdout.readline() == "1\n"
+        assert get("busy").json()["value"] == 1
+        site.move()
+        out, err = parent.communicate("\n", timeout=60)
+    assert (out, err.count("URL is outdated")) == ("2\n", 1), err
+    assert f"in the URL: {site.node.client_address}" in err
+    assert get("quiet").json()["value"] == 2
+    site.run("token revoke busy")
+    assert get("busy").status_code == 401
+
+
+def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
+    monkeypatch.setattr(renewal, "POLL_S", 0.02)
+    file, digest = site.directory / "token", lambda token: hash_secret(token.encode())
+    file.write_text(old := site.run("token issue app"))
+    config = ClientConfig(tls=TlsConfig(directory=site.root, token_file=str(file)))
+    with folkmoot.sync.open(config=config) as cluster:
+        with cluster.lock("l") as held:
+            sessions = site.node.server.replica.local.multiplexer.sessions
+            (session,) = sessions.by_identity["client/app"]
+            for mistake, logged in ("", "must contain one token"), (old[:-1], "did not accept"):
+                file.write_text(mistake)
+                wait_until(lambda text=logged: text in caplog.text)
+            file.write_text((new := site.run("token issue app")) + "\r\n", "utf-16")
+            wait_until(lambda: session.token_hash == digest(new))
+            site.run(f"token revoke {digest(old).hex()[:12]}")
+            cluster.map("m").set("k", 1, fence=held)
+
+        site.run("token revoke app")
+        wait_until(lambda: not cluster.session_remaining())
+        with pytest.raises(folkmoot.PermissionDenied):
+            cluster.map("m").get("k")
+        file.write_text(site.run("token issue app"))
+        cluster.wait_ready(30)
+        assert cluster.map("m").get("k") == 1
+    assert old[5:-1] not in caplog.text
