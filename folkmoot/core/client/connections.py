@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core.client.blocked_calls import BlockedCalls
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import FolkmootError, Unavailable
@@ -51,6 +52,7 @@ class Connection:
         "link",
         "number",
         "refusal",
+        "start_failed",
     )
 
     def __init__(self, number: int, inbox: Inbox, take_inbox: Callable[[], None]) -> None:
@@ -66,6 +68,10 @@ class Connection:
         self.refusal: Unavailable | None = None
         """The error of a failed attempt, if the transport knows that waiting for a server will not
         help. Operations that are waiting for a session then fail with it.
+        """
+        self.start_failed = False
+        """Whether the attempt failed because the `shared://` transport could not start a server.
+        That transport chains the server's error to its own.
         """
 
     def attempt(self) -> anyio.CancelScope:
@@ -127,6 +133,7 @@ class Connections:
         self._transport: Transport | None = None
         self._members: Sequence[str] = ()
         """The servers' addresses that were last passed to `Transport.prefetch`."""
+        self._blocked_calls = BlockedCalls()
         self.poll_at = 0.0
         """When `feed` should next poll for incomplete frames, even if the inbox is empty."""
 
@@ -142,6 +149,8 @@ class Connections:
                 core.disconnected(number, text, now)
                 if connection.refusal is not None:
                     core.fail_waiting(connection.refusal)
+                if connection.start_failed:
+                    self._blocked_calls.start_failed(core, text, now)
             elif text:
                 core.connected(number, now)
             elif not frames:
@@ -229,6 +238,7 @@ async def _connect(
         connection.on_closed(None, f"no connection within {config.connect_timeout_s:g} s")
     except FolkmootError as error:
         connection.refusal = error if type(error) is Unavailable else None
+        connection.start_failed = isinstance(error.__cause__, FolkmootError)
         connection.on_closed(None, str(error))
     else:
         connection.opened()
