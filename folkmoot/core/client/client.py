@@ -17,9 +17,10 @@ from folkmoot.core.client.resource import (
     GuardRequest,
     ResourceHandle,
     ResourceListener,
+    configure_advice,
 )
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.diagnostics.usage_hints import warn
+from folkmoot.core.diagnostics.usage_hints import warn, warn_here
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import LAST_EVENTS, Event
 from folkmoot.core.session.requests import Ending
@@ -76,6 +77,8 @@ class Client(SessionDriver[ResourceHandle]):
         handle: ResourceHandle | None = targets.handle(name, type_name)
         if handle is None:
             target = targets.new(name, type_name, type_version, config)
+            if config:
+                target.warn = warn_here()
             created = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
             handle = targets.share(target, created)
             if handle is created:
@@ -176,6 +179,7 @@ def _reconcile(target: Target, type_version: int, config: Mapping[str, object]) 
     is_same_version = target.type_version == type_version
     if target.is_refused:
         target.configure(type_version, config)
+        target.warn = warn_here()
     elif not (is_same_version and config.items() <= target.config.items()):
         old: object = target.config or "no settings"
         new: object = config
@@ -183,6 +187,6 @@ def _reconcile(target: Target, type_version: int, config: Mapping[str, object]) 
             old, new = (target.type_version, target.config), (type_version, config)
         warn(
             f"{target.type_name} {target.name!r} is already open with {old} in this client, so "
-            f"{new} is ignored: pass the same arguments wherever you open it. They apply only "
-            "when a resource is created; change an existing one with configure(), if it has that"
+            f"{new} is ignored: pass the same arguments wherever you open it; "
+            + configure_advice(target.type_name, config)
         )

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import math
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import (
     Any,
     ClassVar,
@@ -59,10 +59,6 @@ OVERLOAD_SHARE = 0.25
 If commands waited for their whole timeout, each would be sent too late to get its response, and the
 queue would last much longer than the overload.
 """
-_CONFIGURE_ADVICE = (
-    "; these arguments apply only when a resource is created: call its configure(), if it has one "
-    "that takes them, or use a new name"
-)
 
 Operation = Callable[[Any, Any, *Args], R]
 """A method of a state machine class, such as `HighScore.play`.
@@ -203,14 +199,13 @@ class Awaited:
             self.waiter.set_exception(self.error)
 
 
-@internal("is_plain", "outlives", "run_out", "warn_caller")
+@internal("is_plain", "outlives", "run_out")
 class Call(Awaited, Command, Generic[R]):
     """A command issued by `ResourceHandle.send()`."""
 
     __slots__ = ("resource", "waiter")
     is_plain: ClassVar[bool] = True
     """Whether the call needs no special handling, and so can be part of a transaction."""
-    warn_caller: Callable[[str], None] = staticmethod(warn)
 
     def __init__(
         self,
@@ -297,7 +292,17 @@ class Call(Awaited, Command, Generic[R]):
         note, self.note = self.note, None
         if note and self.target.warns_of(note):
             self.target.note = note
-            self.warn_caller(self.target.settings_note(note) + _CONFIGURE_ADVICE)
+            advice = configure_advice(self.target.type_name, self.target.config)
+            (self.target.warn or warn)(f"{self.target.settings_note(note)}; {advice}")
+
+
+def configure_advice(type_name: str, config: Mapping[str, object]) -> str:
+    """Say how to give an existing resource the settings that were meant for its creation."""
+    rule = "these arguments apply only when a resource is created: call its configure()"
+    if type_name in ("map", "sorted_map") and "history" in config:
+        arguments = ", ".join(f"{name}={value!r}" for name, value in config.items())
+        return f"{rule} once, as in configure({arguments}), which keeps the map's entries"
+    return f"{rule}, if it has one that takes them, or use a new name"
 
 
 def check_explicit_codec(target: Target) -> None:

@@ -81,6 +81,7 @@ class Target:
         "type_name",
         "type_version",
         "unregistering",
+        "warn",
     )
 
     def __init__(
@@ -108,6 +109,8 @@ class Target:
         """The server's description of how the requested configuration differs from the existing
         resource's, as last warned about. Kept so that the warning is not repeated.
         """
+        self.warn: Callable[[str], None] | None = None
+        """Issues a warning about the line that passed the settings, from any task or thread."""
         self.owner: Callable[[], Any] | None = None
         """A weak reference to the `ResourceHandle` that uses this target."""
         self.unregistering = _NOT_REGISTERED

@@ -29,7 +29,7 @@ class Reservation(NamedTuple):
 
 
 class _Asking(Call[Any]):
-    __slots__ = ("on_answer", "warn_caller")
+    __slots__ = ("on_answer",)
     is_plain = False
     on_answer: Callable[[], None] | None
 
@@ -61,7 +61,6 @@ class PermitRequest(Request):
         resource: ResourceHandle,
         count: int,
         most_ms: int | None,
-        warn: Callable[[str], None],
         *,
         queues: bool,
     ) -> None:
@@ -80,7 +79,7 @@ class PermitRequest(Request):
         else:
             name = RateLimiterMachine.acquire.__name__
             self.call = _Asking(resource, name, (count, most_ms), None)
-        self.call.on_answer, self.call.warn_caller = self._answered, warn
+        self.call.on_answer = self._answered
         client.issue(self.call)
         if queues:
             self._requests.add(self)

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import anyio.lowlevel
 
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
-from folkmoot.core.diagnostics.usage_hints import instead, warn_here
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     BadCommand,
     FolkmootError,
@@ -38,7 +38,7 @@ from folkmoot.primitives.locking._permit_request import PermitRequest
 from folkmoot.primitives.locking.rate_limiter_machine import COUNT_MAX, RateLimiterMachine
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client, ResourceHandle
+    from folkmoot.core.client.client import Client
 
 LATENESS_S = 0.1
 """A waiter may always wake this late and keep its reservation, however high the rate."""
@@ -88,10 +88,6 @@ class RateLimiter(Proxy):
     Waiters are served in order. One that stalls, or loses its session, rejoins at the back. The
     queue holds 100,000 waiters, and further callers retry until there is room.
     """
-
-    def __init__(self, resource: ResourceHandle) -> None:
-        super().__init__(resource)
-        self._warn = warn_here()  # `acquire()` is often a task of its own, without a caller
 
     @staticmethod
     def configuration(rate: float, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
@@ -169,7 +165,7 @@ class RateLimiter(Proxy):
                 resource = client.resource(old.name, old.type_name, 1, old.config)
             queues = most_ms != 0 and _no_queue_until.get(self._client, -math.inf) <= loop_clock()()
             queues &= not resource.target.deleted  # such a handle receives no events
-            request = PermitRequest(resource, count, most_ms, self._warn, queues=queues)
+            request = PermitRequest(resource, count, most_ms, queues=queues)
             call = request.call
             try:
                 await call.waiter.wait() if timeout is None else await call.wait(timeout)

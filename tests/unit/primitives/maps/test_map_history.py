@@ -241,6 +241,16 @@ async def test_a_map_that_is_opened_again_with_settings(cluster):
     cluster.map("m", history=10)
 
 
+@pytest.mark.parametrize("use", [lambda m: m.set("k", 2), lambda m: m.on_change(print)])
+def test_history_for_an_existing_map_warns_its_caller(use):
+    with folkmoot.sync.open("memory://") as cluster:
+        cluster.map("m").set("k", 1)
+        cluster.map("other").get("k")  # the event loop lets go of the first proxy
+        with pytest.warns(UserWarning, match=r"exists: .* configure\(history=10\)") as caught:
+            use(cluster.map("m", history=10))
+    assert [one.filename for one in caught] == [__file__]
+
+
 async def test_mistakes(cluster):
     for wrong in ({"history": -1}, {"history": True}, {"history": "9"}, {"history_bytes": 1 << 40}):
         with pytest.raises(folkmoot.ConfigError, match="history"):
