@@ -176,12 +176,12 @@ func attempt[T any](ctx context.Context, c *Client, via route, r request) (resul
 			c.leave(via)
 		}
 	}()
-	body, err := c.open(limited, via, r)
+	response, err := c.open(limited, via, r)
 	if err != nil {
 		return result, err
 	}
-	defer body.Close()
-	data, err := io.ReadAll(body)
+	defer response.Body.Close()
+	data, err := io.ReadAll(response.Body)
 	if err != nil {
 		return result, r.failure(err, true)
 	}
@@ -193,8 +193,8 @@ func attempt[T any](ctx context.Context, c *Client, via route, r request) (resul
 	return result, nil
 }
 
-// open returns the body of a successful response.
-func (c *Client) open(ctx context.Context, via route, r request) (io.ReadCloser, error) {
+// open returns a successful response.
+func (c *Client) open(ctx context.Context, via route, r request) (*http.Response, error) {
 	if r.invalid != nil {
 		return nil, r.invalid
 	}
@@ -225,7 +225,7 @@ func (c *Client) open(ctx context.Context, via route, r request) (io.ReadCloser,
 	for name, value := range r.header {
 		req.Header.Set(name, value)
 	}
-	req.Header.Set("Prefer", "fail-fast")
+	req.Header.Set("Prefer", "fail-fast, "+heartbeatPreference)
 	if token := *c.token.Load(); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
@@ -234,7 +234,7 @@ func (c *Client) open(ctx context.Context, via route, r request) (io.ReadCloser,
 		return nil, r.failure(errors.Unwrap(err), !connecting.Load()) // without the URL's secret ID
 	}
 	if response.StatusCode/100 == 2 {
-		return response.Body, nil
+		return response, nil
 	}
 	defer response.Body.Close()
 	var problem Error

@@ -99,3 +99,19 @@ func TestTimeoutMovesStreams(t *testing.T) {
 		fails(t, err, context.DeadlineExceeded)
 	}
 }
+
+func TestWatchLeavesAHungGateway(t *testing.T) {
+	_, name := setup(t)
+	counter := NewCounter(connect(serve(t, func(w http.ResponseWriter, r *http.Request) {
+		_, preference, _ := strings.Cut(r.Header.Get("Prefer"), ", ")
+		w.Header().Set("Preference-Applied", preference)
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}), gateway), name)
+	watching, cancel := context.WithTimeout(ctx, silenceLimit/2)
+	defer cancel()
+	for event, err := range counter.Watch(watching) {
+		equal(t, must(event, err).Kind, "resync")
+		break
+	}
+}

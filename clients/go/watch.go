@@ -12,7 +12,11 @@ import (
 	"time"
 )
 
-const silenceLimit = 40 * time.Second // gateways send a heartbeat every 15 s
+const (
+	heartbeatPreference = "heartbeat=2"    // asks for a heartbeat every 2 s
+	idleLimit           = 6 * time.Second  // if the gateway has agreed to that
+	silenceLimit        = 40 * time.Second // otherwise, it sends one every 15 s
+)
 
 // Event is a change. Kind determines which other fields are set.
 type Event[T any] struct {
@@ -75,15 +79,23 @@ func (s *stream[T]) read(ctx context.Context, via route, yield func(Event[T], er
 	c := s.source.client
 	watchdog := time.AfterFunc(c.timeout/2, func() { c.abandon(via) })
 	defer watchdog.Stop()
-	body, err := c.open(ctx, via, s.request)
+	response, err := c.open(ctx, via, s.request)
 	if err != nil {
 		return err
 	}
-	defer body.Close()
+	defer response.Body.Close()
 	s.connected = true
-	reader, fields := bufio.NewReader(body), map[string]string{}
+	limit := silenceLimit
+	if response.Header.Get("Preference-Applied") == heartbeatPreference {
+		limit = idleLimit
+	}
+	reader, fields := bufio.NewReader(response.Body), map[string]string{}
 	for {
-		watchdog.Reset(silenceLimit)
+		watchdog.Reset(limit)
+		if _, err := reader.Peek(1); err != nil {
+			return s.failure(err, true)
+		}
+		watchdog.Reset(silenceLimit) // a long line takes time on a slow connection
 		line, err := reader.ReadString('\n')
 		watchdog.Stop()
 		if err != nil {

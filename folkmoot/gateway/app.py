@@ -114,7 +114,7 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
 
     app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:
-        exposed = ["ETag", "Retry-After"]
+        exposed = ["ETag", "Retry-After", "Preference-Applied"]
         return CORSMiddleware(
             app, origins, ["*"], ["*"], allow_credentials=True, expose_headers=exposed
         )

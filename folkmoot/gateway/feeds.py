@@ -7,6 +7,7 @@ state, or from the history of a topic or map.
 """
 
 import asyncio
+import math
 from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
@@ -267,9 +268,17 @@ class Feeds:
         self._idle: dict[Hashable, asyncio.TimerHandle] = {}
 
     async def read(
-        self, key: Hashable, source: Followable, position: Position | None
+        self,
+        key: Hashable,
+        source: Followable,
+        position: Position | None,
+        heartbeat_s: float = math.inf,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a source's events. `key` must identify both the source and the caller's rights."""
+        """Yield a source's events. `key` must identify both the source and the caller's rights.
+
+        `heartbeat_s` can shorten the gateway's interval between heartbeats.
+        """
+        heartbeat_s = min(heartbeat_s, self._heartbeat_s)
         if timer := self._idle.pop(key, None):
             timer.cancel()
         feed = self._feeds.get(key)
@@ -277,7 +286,7 @@ class Feeds:
             feed = self._feeds[key] = Feed(source, self._bytes_per_feed, self._bursts)
         feed.readers += 1
         try:
-            async with aclosing(feed.read(position, self._heartbeat_s)) as chunks:
+            async with aclosing(feed.read(position, heartbeat_s)) as chunks:
                 async for chunk in chunks:
                     yield chunk
         finally:

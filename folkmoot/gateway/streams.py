@@ -1,5 +1,7 @@
 """Streaming responses."""
 
+import math
+import re
 from collections.abc import AsyncGenerator, Hashable
 from contextlib import aclosing
 
@@ -18,6 +20,7 @@ _HEADERS = (
     (b"cache-control", b"no-store"),
     (b"x-accel-buffering", b"no"),
 )
+_HEARTBEAT_PREFERENCE = re.compile(rb"(?:^|,) *heartbeat=([1-9]\d{0,3}) *(?:,|$)")
 
 
 class EventStream(Response):
@@ -52,7 +55,10 @@ class EventStream(Response):
             chunk = await anext(self._chunks)
         if chunk is None:
             raise _unreachable()
-        await send({"type": "http.response.start", "status": 200, "headers": list(_HEADERS)})
+        headers = list(_HEADERS)
+        if seconds := _preferred_heartbeat_s(self._call):
+            headers.append((b"preference-applied", b"heartbeat=%d" % seconds))
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
         self._has_started = True
         while chunk is not None:
             await send({"type": "http.response.body", "body": chunk, "more_body": True})
@@ -67,7 +73,14 @@ def watch_stream(
     """Return a watch's stream. One client's streams with equal keys share a feed."""
     position = Position.parse(last_event_id) if last_event_id else None
     feed = call.client, call.to_json, key
-    return EventStream(call, call.gateway.feeds.read(feed, source, position))
+    heartbeat_s = _preferred_heartbeat_s(call) or math.inf
+    return EventStream(call, call.gateway.feeds.read(feed, source, position, heartbeat_s))
+
+
+def _preferred_heartbeat_s(call: Call) -> int | None:
+    """Return the seconds in the request's `Prefer: heartbeat=N`, if it has that (RFC 7240)."""
+    match = _HEARTBEAT_PREFERENCE.search(call.headers.get(b"prefer", b""))
+    return int(match[1]) if match else None
 
 
 def failed_stream(problem: Problem) -> Response:

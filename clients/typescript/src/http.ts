@@ -71,6 +71,9 @@ export interface Route {
 /** A request that is aborted sooner says nothing about its connection. */
 const SILENCE_MIN_MS = 250;
 
+/** Asks for a heartbeat every 2 s on a stream. */
+export const HEARTBEAT = "heartbeat=2";
+
 /** Sends requests to one gateway until that fails, and then to the next. */
 export class Transport {
   readonly timeoutMs: number;
@@ -166,7 +169,7 @@ export class Transport {
     }
     const response = await fetch(url, {
       method: request.method,
-      headers: new Headers({ Prefer: "fail-fast", ...this.#headers, ...request.headers }),
+      headers: new Headers({ Prefer: `fail-fast, ${HEARTBEAT}`, ...this.#headers, ...request.headers }),
       body: request.body ?? null,
       redirect: "manual", // following one could turn a write into a GET that succeeds
       signal,

@@ -1,7 +1,9 @@
-import { FolkmootError, Scope, fail, hasStatus, isTemporary, pause } from "./http.js";
+import { FolkmootError, HEARTBEAT, Scope, fail, hasStatus, isTemporary, pause } from "./http.js";
 import type { Request, Transport } from "./http.js";
 
-/** Gateways send a heartbeat every 15 s. */
+/** How long a gateway may be silent if it has agreed to `HEARTBEAT`. */
+const IDLE_MS = 6000;
+/** Other gateways send a heartbeat every 15 s. */
 const SILENCE_MS = 40_000;
 
 /**
@@ -47,10 +49,11 @@ export async function* watch<E>(
 /** Yields the complete events of one connection. */
 async function* read(request: Request, response: Response, scope: Scope) {
   const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  const limitMs = response.headers.get("Preference-Applied") === HEARTBEAT ? IDLE_MS : SILENCE_MS;
   let partial = "";
   let fields = { id: "", event: "", data: "" };
   for (;;) {
-    scope.abortAfter(SILENCE_MS);
+    scope.abortAfter(limitMs);
     const { done, value } = await reader.read().catch((cause) => fail(request, cause));
     scope.abortAfter(Infinity);
     if (done) return;

@@ -179,6 +179,15 @@ describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
     await events.return();
   });
 
+  it("a watch leaves a hung gateway", async (t) => {
+    const url = await serve(t, (request, response) => {
+      response.writeHead(200, { "Preference-Applied": request.headers.prefer.split(", ").at(-1) }).flushHeaders();
+    });
+    const events = new Client([url, gateway]).counter(unused()).watch({ signal: AbortSignal.timeout(20_000) });
+    assert.equal((await events.next()).value.value, 0n);
+    await events.return();
+  });
+
   it("try-lock, label, printing, and guards of the wrong type", async (t) => {
     const [name, map] = [unused(), client.map(unused())];
     const lock = await client.tryLock(name, { label: "report" });

@@ -94,7 +94,8 @@ def gateway(options: Options, /, **flags: Any) -> int:
 
     Streams: apart from a topic's retained messages and a map's history, a gateway replays events
     only if it was following the same URL for the same token. It keeps following for 30 s after the
-    last reader leaves. Idle streams get a comment every 15 s. An EventSource stops permanently at
+    last reader leaves. Idle streams get a comment every 15 s, or more often with the header
+    `Prefer: heartbeat=SECONDS`. An EventSource stops permanently at
     any status but 200, so a request with `Accept: text/event-stream` gets a temporary error (429,
     or 5xx other than 501) as a stream of one `problem` event.
 

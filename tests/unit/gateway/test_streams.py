@@ -170,6 +170,13 @@ async def test_heartbeats_and_cleanup(kind, monkeypatch):
         await until(lambda: api.session.is_idle and not list(api.cluster.client.requests.all()))
 
 
+@pytest.mark.slow
+async def test_caller_can_ask_for_more_heartbeats():
+    request = "GET /v1/maps/x/events HTTP/1.1\nHost: localhost\nPrefer: fail-fast, heartbeat=1\n\n"
+    async with running(limits=Limits(heartbeat_s=3600)) as api, api.raw(request) as reader:
+        assert b"preference-applied: heartbeat=1\r" in await reader.readuntil(b": heartbeat\n\n")
+
+
 @pytest.mark.parametrize("kind", ["values", "topics"])
 async def test_stalled_reader_is_bounded_and_costs_no_grant(kind, monkeypatch):
     monkeypatch.setattr(feeds, "BURST_BYTES", 1 << 20)
