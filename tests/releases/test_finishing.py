@@ -147,6 +147,8 @@ async def test_a_feature_finishes_the_upgrade_and_a_correction_waits(tmp_path, c
         assert level(replica) == PROGRAM_LEVEL
         assert replica.raft.configuration.calls["notes"] != old_calls
     assert caplog.text.count("the first use of fancy notes finished the upgrade") == 1
+    (warning,) = (one for one in caplog.records if "raises the feature level" in one.message)
+    assert (warning.name, warning.levelname) == ("folkmoot.client", "WARNING")
 
 
 @pytest.mark.parametrize(("third", "why"), [([], "unreachable"), (["old"], "older release")])

@@ -29,7 +29,8 @@ from typing import Any, NamedTuple
 from folkmoot.core.errors import BadCommand, CommandError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, encode_commands
-from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, higher, level_of
+from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, RAISING, higher, level_of
+from folkmoot.core.protocol.releases import oldest_release
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.upgrade import Upgrade
@@ -136,13 +137,15 @@ class FeatureGate:
         """Whether commands must pass through this gate. False once the newest feature level is
         active, because feature levels never decrease.
         """
+        self.warning = ""
+        """The warning for the client, if the latest call of `sift` has requested a higher level."""
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
         """Return the leading commands that may enter the log now, rewritten where necessary.
 
         The rest of the frame is deferred.
         """
-        state = self._local.multiplexer
+        state, self.warning = self._local.multiplexer, ""
         active_level = level_of(state.levels, PROGRAM)
         self.is_needed = active_level < PROGRAM_LEVEL
         if not self.is_needed or not state.directory.level_rules.may_apply(
@@ -218,6 +221,11 @@ class FeatureGate:
                 for call in calls
             ]
         self._upgrade.request(now, feature)
+        self.warning = (
+            f"{RAISING} to {levels[feature]}, because it is the first use of {feature}: releases "
+            f"before {oldest_release(levels[feature])} can no longer open the data. To return to "
+            "one, restore a backup from before this call"
+        )
         return None
 
     def _is_current(
