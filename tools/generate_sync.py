@@ -169,7 +169,7 @@ DICT_HINTS = {
     "setdefault": "m.as_dict().setdefault(key, value)",
     "popitem": "m.as_dict().popitem()",
 }
-WORDS = [
+DOCSTRING_REWRITES = [
     (r"\b([Aa])n(\s+)(?:(`)async |async\s+(?=context|iterator))", r"\1\2\3"),
     (r"the\s+(block|function)\s+is\s+cancelled", "the grant's `lost` event is set"),
     (r"Cancelling(\s+the\s+call)", r"Interrupting\1"),
@@ -272,17 +272,17 @@ class Writer:
             if any("Generic" in one for one in bases):
                 base = f"{kind}[{alias}[V]], Generic[V]"
                 self.variables.add("V")
-        family = list(_family(node, module))
+        family = list(_class_and_bases(node, module))
         if any(ast.unparse(one) == "Watchable" for owner, _ in family for one in owner.bases):
             base = f"Watchable, {base}"
-        dunders = {
+        method_names = {
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
-        slips = _slips(name, node, is_entered="__aenter__" in dunders)
-        slips |= {"Map": DICT_HINTS, "Lock": MUTEX_HINTS}.get(name, {})
-        slips.pop("mutex", None)  # only the async cluster lacks it
+        hints = _hints(name, node, is_entered="__aenter__" in method_names)
+        hints |= {"Map": DICT_HINTS, "Lock": MUTEX_HINTS}.get(name, {})
+        hints.pop("mutex", None)  # only the async cluster lacks it
         lines = [
-            f"@instead({_literal(slips)})\nclass {name}({base}):",
+            f"@instead({_literal(hints)})\nclass {name}({base}):",
             _indented(_docstring(node, 4)),
         ]
         lines += [derived] if derived else []
@@ -290,10 +290,10 @@ class Writer:
             lines.append(AS_DICT)
         left_out = LEFT_OUT if name == "Cluster" else {"configuration"}  # for who makes one
         written: set[str] = set()
-        for owner, of_owner in family:
+        for owner, owner_module in family:
             methods = [one for one in owner.body if isinstance(one, _FUNCTION)]
             lines += [
-                _indented(self.write_method(owner.name, method, of_owner))
+                _indented(self.write_method(owner.name, method, owner_module))
                 for method in methods
                 if method.name[0] != "_" and method.name not in left_out | written
             ]
@@ -348,27 +348,27 @@ class Writer:
         if owner == "Cluster":
             if kind in (*CLASSES, "Locks", "ResourceHandle"):
                 return f"return {kind}(self, lambda cluster: cluster.{called})"
-            there = f"self.session().cluster.{called}"
+            async_call = f"self.session().cluster.{called}"
             if kind == "Lease":
-                return f"return Lease(self, lambda: {there})"
-            me = "self"
+                return f"return Lease(self, lambda: {async_call})"
+            cluster_source = "self"
             run = "self.run"
         else:
-            there, me, run = f"self._async.{called}", "self._cluster", "self._run"
+            async_call, cluster_source, run = f"self._async.{called}", "self._cluster", "self._run"
         if kind in READERS | KEPT | VIEWS:
-            return f"return {kind}({me}, lambda: {there})"
+            return f"return {kind}({cluster_source}, lambda: {async_call})"
         if kind == "Guarded":
             grant = returned.partition("[")[2][:-1].partition("[")[0]
             title = f'f"{{self!r}}.{node.name}()"'
-            return f"return Guarded({me}, {grant}, lambda: {there}, {title})"
+            return f"return Guarded({cluster_source}, {grant}, lambda: {async_call}, {title})"
         if kind in GRANTS:
-            return f"return obtain({me}, {kind}, lambda: {there})"
+            return f"return obtain({cluster_source}, {kind}, lambda: {async_call})"
         assert isinstance(node, ast.AsyncFunctionDef), f"no rule for {owner}.{node.name}"
         if (condition := DIRECT.get(f"{owner}.{node.name}")) is not None:
             condition = condition and f", is_simple={condition}"
             proxy = 'cast("_counter_map.CounterMap", proxy)' if owner == "CounterMap" else "proxy"
             return f"return self._run_method(lambda proxy: {proxy}.{called}{condition})"
-        return f"{'return ' if returned != 'None' else ''}{run}(lambda: {there})"
+        return f"{'return ' if returned != 'None' else ''}{run}(lambda: {async_call})"
 
     def need(self, name: str, module: Module) -> None:
         """Import a name of a signature, if it is one that has to be."""
@@ -390,41 +390,41 @@ _DERIVED = """
 """
 
 
-def _family(node: ast.ClassDef, module: Module) -> Iterator[tuple[ast.ClassDef, Module]]:
+def _class_and_bases(node: ast.ClassDef, module: Module) -> Iterator[tuple[ast.ClassDef, Module]]:
     """Go through a class and its bases up to `Proxy`, each with its module."""
     yield node, module
     for base in node.bases:
         name = ast.unparse(base).partition("[")[0]
         if name in BASES and name != "Proxy":
             home = Module(module.homes[name])
-            yield from _family(home.class_of(name), home)
+            yield from _class_and_bases(home.class_of(name), home)
 
 
 _FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def _slips(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]:
+def _hints(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]:
     """Return what to write instead of what (see `usage_hints`), without `async` and `await`."""
     decorator = next(one for one in node.decorator_list if ast.unparse(one).startswith("instead("))
     assert isinstance(decorator, ast.Call), f"{name}: instead({{...}}) is needed"
     forms: dict[str, str] = ast.literal_eval(decorator.args[0])
-    slips = {
-        slip: re.sub(r"\((await )([^()]*\(\))\)", r"\2", form)
+    hints = {
+        mistake: re.sub(r"\((await )([^()]*\(\))\)", r"\2", form)
         .replace("await ", "")
         .replace("async ", "")
         .replace("folkmoot.open", "folkmoot.sync.open")
-        for slip, form in forms.items()
+        for mistake, form in forms.items()
     }
     if is_entered:
-        slips["async with"] = slips.pop("with")
-    return slips
+        hints["async with"] = hints.pop("with")
+    return hints
 
 
-def _literal(slips: dict[str, str]) -> str:
+def _literal(hints: dict[str, str]) -> str:
     """Return the source of a table of hints. The formatter joins the pieces that fit on a line."""
     items = (
-        f"{slip!r}: " + " ".join(map(repr, textwrap.wrap(form, 66, drop_whitespace=False)))
-        for slip, form in slips.items()
+        f"{mistake!r}: " + " ".join(map(repr, textwrap.wrap(form, 66, drop_whitespace=False)))
+        for mistake, form in hints.items()
     )
     return "{" + ", ".join(items) + "}"
 
@@ -451,7 +451,7 @@ def _docstring(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, inde
     """Return the counterpart's docstring in the words of threads, filled anew where needed."""
     text = ast.get_docstring(node)
     assert text, f"{node.name} is public and has no docstring"
-    for old, new in WORDS:
+    for old, new in DOCSTRING_REWRITES:
         text = re.sub(old, new, text)
     width = 100 - indent
     if len(text) + 6 <= width and "\n" not in text:

@@ -105,7 +105,7 @@ class Background(Generic[L]):
     def _run(self) -> Run[L] | None:
         return self._runs.get(this_process())
 
-    def _here(self, loop: L | None = None) -> L | None:
+    def _ensure_started(self, loop: L | None = None) -> L | None:
         """Return this process's loop. The first call starts it, if the policy allows."""
         if self._run is None and not self._is_closed and self._policy.allows_this_process():
             new = Run(loop or self._new_loop(), Lost())
@@ -136,7 +136,9 @@ class Background(Generic[L]):
 
     def _start(self) -> None:
         """Start it here, or else in each worker that this process forks."""
-        if not (self._here() or self._is_closed or self._policy.in_master or REGISTRY[self]):
+        if not (
+            self._ensure_started() or self._is_closed or self._policy.in_master or REGISTRY[self]
+        ):
             self._watch_forks(may_start=True)
             after_uwsgi_fork(partial(self._after_fork, can_start=True))
 
@@ -182,7 +184,7 @@ class Background(Generic[L]):
             logger.warning(_DEFERRED, self, verb, os.getpid(), verb, extra=_FORK)
         else:
             try:
-                self._here()
+                self._ensure_started()
             except UsageError as error:
                 REGISTRY[self] = None
                 logger.error("%r cannot start: %s", self, error)

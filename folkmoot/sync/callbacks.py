@@ -111,7 +111,7 @@ class Callback(Background[_Delivery]):
             self._cluster.run(partial(loop.subscribe, self._client, self._timeout))
             self._revision: int = getattr(loop.stream, "revision", 0)
             """The function has handled everything up to here."""
-            self._here(loop)
+            self._ensure_started(loop)
         except BaseException:
             self._ended(loop)
             raise

@@ -46,7 +46,7 @@ class _Candidate(Candidacy[election.Term[V]]):
 
     async def lead(self, counterpart: election.Term[V]) -> None:
         term = self.blocking_term = Term(self._cluster, counterpart)
-        call, holder = thread.present_call(), term._body  # noqa: SLF001 - it guards the term
+        call, holder = thread.present_call(), term._holder  # noqa: SLF001 - it guards the term
         if self._on_lost is not None:
             holder.expect_epilogue()
         try:
@@ -111,7 +111,7 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
     @property
     def is_leader(self) -> bool:
         """Whether this process leads. Does no I/O, and is as reliable as `term.check()`."""
-        candidate = self._here()
+        candidate = self._ensure_started()
         return bool(candidate and candidate.blocking_term and candidate.blocking_term.held)
 
     @property
@@ -121,7 +121,7 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         Raises:
             NotHeld: This process has never been elected.
         """
-        candidate = self._here()
+        candidate = self._ensure_started()
         if candidate is None or candidate.blocking_term is None:
             raise self._unstarted.never_elected()
         return candidate.blocking_term
@@ -156,7 +156,7 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
             ClosedError: The campaign is closed. If an error ended it, that is raised instead.
             UsageError: This is the master of a web server, or a reloader's parent.
         """
-        candidate = self._here()
+        candidate = self._ensure_started()
         if candidate is None:
             if self._is_closed or is_reloader_parent():
                 raise self._unstarted.closed_error(timeout)
@@ -175,7 +175,7 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        self._here()
+        self._ensure_started()
         return self._cluster.run(lambda: self._proxy._async.leader(**options))  # noqa: SLF001
 
     def resign(self) -> None:

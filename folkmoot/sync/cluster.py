@@ -135,7 +135,7 @@ class Session:
         finally:  # not before: the end of the program has to wait for it
             _OPEN.discard(self)
 
-    def let_go(self) -> None:
+    def on_collected(self) -> None:
         """Close it without waiting, because its cluster was garbage collected."""
         thread.run_later(partial(self._close_collected, self.close))
 
@@ -196,10 +196,10 @@ async def close_all() -> None:
         await asyncio.gather(*(session.close() for session in sessions), return_exceptions=True)
 
 
-def _let_go(session: Session) -> None:
+def _on_collected(session: Session) -> None:
     """Nobody has the cluster any more."""
     if session.process is thread.this_process():
-        session.let_go()
+        session.on_collected()
 
 
 _CLUSTERS: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -247,7 +247,7 @@ class ClusterBase:
 
     def _adopt(self, cluster: AsyncCluster) -> None:
         self._session = session = self._session_type(cluster)
-        self._finalizer = weakref.finalize(self, _let_go, session)
+        self._finalizer = weakref.finalize(self, _on_collected, session)
         self._finalizer.atexit = False
         session.join(self._siblings)
 
@@ -293,7 +293,7 @@ class ClusterBase:
         is_replacement = REDIRECTION.is_active and session.cluster._data_dir is None  # noqa: SLF001
         if session.cluster.is_embedded and not is_replacement:
             raise UsageError(
-                f"{session.cluster!r} belongs to process {session.process.number}, and this is its "
+                f"{session.cluster!r} belongs to process {session.process.pid}, and this is its "
                 f"fork {os.getpid()}: locks in one process do not exclude other processes. Share "
                 "a directory (shared://./data) or servers (folkmoot://...), or open a cluster in "
                 "each process after the fork if they should be separate"

@@ -45,7 +45,7 @@ class _Custom(Proxy[Any]):
         return _for_thread(self._cluster, self._cluster.make(lambda: getattr(self._async, name)))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _from_recipe, (self._cluster, type(self._found), self._make)
+        return _from_recipe, (self._cluster, type(self._counterpart), self._make)
 
     def _call(self, name: str, args: tuple[object, ...], options: Mapping[str, object]) -> Any:
         cluster, result = self._cluster, None

@@ -47,10 +47,10 @@ def take_over(
 ) -> list[str]:
     """Take what was offered, and give any mutexes to the client that will acquire them."""
     has_mutexes = len(hand_over.parse_offer(offer)) > 1
-    heir = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
+    successor = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
 
     async def take() -> list[str]:
-        client, mutex_client = (one.session().cluster.client for one in (cluster, heir))
+        client, mutex_client = (one.session().cluster.client for one in (cluster, successor))
         return await hand_over.take_over(client, offer, within, timeout, mutex_client)
 
     return cluster.run(take)

@@ -56,7 +56,7 @@ class Lease:
 
     def __init__(self, cluster: ClusterBase, get: Callable[[], Awaitable[_lease.Lease]]) -> None:
         self._cluster = cluster
-        self._found = cluster.run(get)
+        self._counterpart = cluster.run(get)
         self._session = cluster.session()
         self._grant: Grant | None = None
         """The grant behind its `with` block."""
@@ -72,33 +72,36 @@ class Lease:
         if session is not self._session:
             if not session.is_started:
                 self._cluster.start()
-            self._found, self._session = self._found._in(session.cluster.client), session  # noqa: SLF001
-        return self._found
+            self._counterpart, self._session = (
+                self._counterpart._in(session.cluster.client),  # noqa: SLF001
+                session,
+            )
+        return self._counterpart
 
     @property
     def id(self) -> str:
         """The secret that `Cluster.find_lease()` takes. Keep it out of logs."""
-        return self._found.id
+        return self._counterpart.id
 
     @property
     def number(self) -> int:
         """The public number, which appears in listings and messages."""
-        return self._found.number
+        return self._counterpart.number
 
     @property
     def ttl(self) -> float:
         """Seconds that `renew()` grants by default."""
-        return self._found.ttl
+        return self._counterpart.ttl
 
     @property
     def label(self) -> str:
         """The label that it was created with."""
-        return self._found.label
+        return self._counterpart.label
 
     @property
     def remaining(self) -> float:
         """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
-        return self._found.remaining
+        return self._counterpart.remaining
 
     @property
     def lost(self) -> threading.Event:
@@ -142,7 +145,7 @@ class Lease:
         Raises:
             LeaseLost: The lease has ended, or this client's deadline for it has passed.
         """
-        self._found.check()
+        self._counterpart.check()
 
     def renew(self, ttl: Duration | None = None, *, timeout: Duration | None = None) -> None:
         """Extend the lease and everything that it owns. A renewal never shortens it.
@@ -203,7 +206,7 @@ class Lease:
         raise _lease.cannot_be_sent(self)
 
     def __repr__(self) -> str:
-        return repr(self._found)
+        return repr(self._counterpart)
 
 
 def _set(event: ref[Lost], _keep_alive: object) -> None:

@@ -74,7 +74,7 @@ class Mutex:
         self._cluster = cluster
         self._lock = lock
         self._is_reentrant = is_reentrant
-        self._locals: dict[Process, Gate] = {}
+        self._gates: dict[Process, Gate] = {}
         self._unrestored: dict[object, Hold] = {}
         """By caller, the empty holds that a failed `Condition.wait()` has left to be released."""
         self._copies: WeakSet[ClusterWithMutexes] = WeakSet()
@@ -117,7 +117,7 @@ class Mutex:
         timeout_s = _timeout_s(timeout, is_blocking=bool(blocking))
         if self._is_reentrant and (hold := self._own_hold()) and hold.reenter():
             return True
-        return self._acquire(Hold(self._local()), timeout_s)
+        return self._acquire(Hold(self._gate()), timeout_s)
 
     def release(self) -> None:
         """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
@@ -129,19 +129,19 @@ class Mutex:
             RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
             LockLost: The lock was lost while it was held. The release still counts.
         """
-        intent = None
+        plan = None
         try:
-            intent = self._intent()  # changes nothing, so it can be repeated below
-            self._release(intent[0], None)
+            plan = self._plan_release()  # changes nothing, so it can be repeated below
+            self._release(plan[0], None)
         except BaseException:  # from a signal handler, perhaps: the event loop then releases
-            hold, depth = intent or self._intent()
+            hold, depth = plan or self._plan_release()
             if hold is not None:
                 self._unwind(hold, depth)
             raise
 
     def locked(self) -> bool:
         """Return whether any thread or process holds the lock. Queries the cluster if necessary."""
-        if self._local().hold is not None:
+        if self._gate().hold is not None:
             return True
         lock = self._lock
         return lock._run(lambda: lock._async.describe()).holder is not None  # noqa: SLF001
@@ -152,7 +152,7 @@ class Mutex:
             undo.append(partial(self._unwind, hold, hold.depth))
             if hold.reenter():
                 return self.grant
-        hold = Hold(self._local())
+        hold = Hold(self._gate())
         undo.append(partial(self._unwind, hold, 0))
         hold.is_block = True
         self._acquire(hold, None)
@@ -174,7 +174,7 @@ class Mutex:
 
     def __repr__(self) -> str:
         kind = "reentrant Mutex" if self._is_reentrant else "Mutex"
-        return f"<{kind} {self.name!r}{', held' if self._local().hold else ''}>"
+        return f"<{kind} {self.name!r}{', held' if self._gate().hold else ''}>"
 
     # Used by `threading.Condition`
 
@@ -198,7 +198,7 @@ class Mutex:
         except BaseException:
             # The caller will still release. That must neither hide this error nor end the hold of
             # another thread, so it gets an empty hold.
-            hold = self._unrestored[this_caller()] = Hold(self._local())
+            hold = self._unrestored[this_caller()] = Hold(self._gate())
             hold.owner = this_caller()
             raise
         finally:
@@ -206,13 +206,13 @@ class Mutex:
 
     # Internals
 
-    def _local(self) -> Gate:
+    def _gate(self) -> Gate:
         process = this_process()
-        return self._locals.get(process) or self._locals.setdefault(process, Gate())
+        return self._gates.get(process) or self._gates.setdefault(process, Gate())
 
     def _own_hold(self) -> Hold | None:
         """Return the caller's hold, if any."""
-        hold = self._local().hold
+        hold = self._gate().hold
         is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
         return None if is_foreign else hold
 
@@ -221,18 +221,18 @@ class Mutex:
         if self._unrestored and (hold is None or hold.owner is not this_caller()):
             hold = self._unrestored.get(this_caller(), hold)
         # A finalizer acts for the owner, but leaves a running `with` block its own acquisition.
-        if hold is None and is_in_loop() and (other := self._local().hold):
+        if hold is None and is_in_loop() and (other := self._gate().hold):
             hold = other if ends_block or other.depth > other.is_block else None
         return hold
 
-    def _intent(self) -> tuple[Hold | None, int]:
+    def _plan_release(self) -> tuple[Hold | None, int]:
         """Return the hold that `release()` acts on, and its depth afterwards."""
         hold = self._hold_to_release()
         return hold, 0 if hold is None else max(hold.depth - 1, 0)
 
     def _is_held_by_parent(self) -> bool:
         """Return whether it was held when this process was forked."""
-        return any(gate.hold for gate in self._locals.values() if gate is not self._local())
+        return any(gate.hold for gate in self._gates.values() if gate is not self._gate())
 
     def _unmatched_release(self) -> RuntimeError:
         return RuntimeError(f"{self._not_held()}: release it once for each acquisition")
@@ -255,7 +255,7 @@ class Mutex:
                 hold.grant.enter_mutex(is_transferable=not self._is_reentrant)
                 if self._unrestored:  # the caller has restored it by itself
                     self._unrestored.pop(this_caller(), None)
-            hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
+            hold.owner, hold.depth, self._gate().hold = this_caller(), 1, hold
             _HELD.add(self)
         except BaseException:
             self._unwind(hold, 0)
@@ -322,7 +322,7 @@ class Mutex:
             hold.open_gate()
 
     def _forget(self, hold: Hold) -> None:
-        if (local := self._local()).hold is hold:
+        if (local := self._gate()).hold is hold:
             _HELD.discard(self)
             local.hold = None
         elif self._unrestored and self._unrestored.get(hold.owner) is hold:
@@ -344,12 +344,12 @@ class Mutex:
         if cluster is not self._cluster or not self._copy_count:
             return
         member = self._lock.cluster.session()
-        heirs = (one for one in others if member.shares_with(one._sessions()[-1]))  # noqa: SLF001
-        heir = next(heirs, None) or type(cluster)(cluster.session().cluster, Member)
-        self._cluster, self._lock = heir, heir._mutex_lock(self.name)  # noqa: SLF001
-        if (hold := self._local().hold) is not None and (grant := hold.grant) is not None:
+        successors = (one for one in others if member.shares_with(one._sessions()[-1]))  # noqa: SLF001
+        successor = next(successors, None) or type(cluster)(cluster.session().cluster, Member)
+        self._cluster, self._lock = successor, successor._mutex_lock(self.name)  # noqa: SLF001
+        if (hold := self._gate().hold) is not None and (grant := hold.grant) is not None:
             claim = claim_of(counterpart_of(grant))
-            evaluate(partial(member.pass_on, claim, self._lock.cluster.session()))
+            evaluate(partial(member.transfer, claim, self._lock.cluster.session()))
 
 
 _HELD: set[Mutex] = set()

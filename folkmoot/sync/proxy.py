@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 logger = loggers.general
 
-ASKING_S = 1.0
+RESPONSE_WAIT_S = 1.0
 """So long a reader with a shorter timeout waits for the answer to a question of its own."""
 
 
@@ -86,9 +86,11 @@ class Proxy(Generic[A]):
         self._run = cluster.run
 
     def _bind(self, session: Session) -> None:
-        self._found = self._create(session)
-        session.note_proxy(self._found)
-        self._direct_methods = methods_of(self._found) if may_call_directly(self._found) else None
+        self._counterpart = self._create(session)
+        session.note_proxy(self._counterpart)
+        self._direct_methods = (
+            methods_of(self._counterpart) if may_call_directly(self._counterpart) else None
+        )
         self._session = session
 
     def _create(self, session: Session) -> A:
@@ -107,9 +109,9 @@ class Proxy(Generic[A]):
         if (process := self._session.process).written_at_exit is not None:
             process.note_write(self.name)
         if is_simple and (loan := self._borrow()) is not None:
-            found: Any = self._found
+            counterpart: Any = self._counterpart
             try:
-                result: R = DirectCall(loan, found._resource).run(method, found)  # noqa: SLF001
+                result: R = DirectCall(loan, counterpart._resource).run(method, counterpart)  # noqa: SLF001
             except NeedsLoop:
                 self._session.back_off()
             else:
@@ -122,13 +124,13 @@ class Proxy(Generic[A]):
         session = self._cluster.session()
         if session is not self._session:
             self._bind(session)
-        return self._found
+        return self._counterpart
 
     @property
     def name(self) -> str:
         """The resource's name."""
-        found: Any = self._found
-        return str(found.name)
+        counterpart: Any = self._counterpart
+        return str(counterpart.name)
 
     @property
     def cluster(self) -> Any:
@@ -136,10 +138,10 @@ class Proxy(Generic[A]):
         return self._cluster
 
     def __repr__(self) -> str:
-        return repr(self._found)
+        return repr(self._counterpart)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self._cluster, recipe_of(self._found, self._session.cluster))
+        return type(self), (self._cluster, recipe_of(self._counterpart, self._session.cluster))
 
     def _owning(self, owned: bool) -> bool:
         """Pass on a write's `owned` argument."""
@@ -168,7 +170,7 @@ class Reader(Generic[A, T]):
         self._make = make
         self._async = cluster.make(make)
         self._process = thread.this_process()
-        self._got: tuple[T] | None = None
+        self._buffered: tuple[T] | None = None
         """What was read, until the thread has it: Ctrl-C must not lose it on the way."""
         self._reading: tuple[thread.Call[Any], asyncio.Event] | None = None
         """The read that is under way, and what is set when it has ended."""
@@ -198,14 +200,14 @@ class Reader(Generic[A, T]):
         return self
 
     def __next__(self) -> T:
-        if self._got is None:
+        if self._buffered is None:
             try:
                 self._run(self._read)
             except StopAsyncIteration:
                 raise StopIteration from None
-        got, self._got = self._got, None
-        assert got is not None, f"{self!r} has read nothing"
-        return got[0]
+        buffered, self._buffered = self._buffered, None
+        assert buffered is not None, f"{self!r} has read nothing"
+        return buffered[0]
 
     def get(self, *, timeout: Duration | None = None) -> T:
         """Wait for the next item.
@@ -236,20 +238,20 @@ class Reader(Generic[A, T]):
             finally:
                 timer.cancel()
 
-        if self._got is None:
+        if self._buffered is None:
             try:
                 self._run(self._read if timeout_s is None else read)
             except StopAsyncIteration:
                 raise ClosedError(f"{self!r} was closed") from None
-        got, self._got = self._got, None
-        assert got is not None, f"{self!r} has read nothing"
-        return got[0]
+        buffered, self._buffered = self._buffered, None
+        assert buffered is not None, f"{self!r} has read nothing"
+        return buffered[0]
 
     async def _time_out(self, limit: asyncio.Timeout, timeout_s: float) -> None:
         """End a read, but not amid its question: one that polls would never hear the answer."""
         reader: Any = self._async
         await asyncio.sleep(timeout_s)
-        with anyio.move_on_after(ASKING_S - timeout_s):
+        with anyio.move_on_after(RESPONSE_WAIT_S - timeout_s):
             while reader._is_asking:  # noqa: ASYNC110, SLF001 - its other half
                 await asyncio.sleep(0.001)
         limit.reschedule(0)
@@ -260,17 +262,19 @@ class Reader(Generic[A, T]):
         # One that Ctrl-C has interrupted goes on for a moment, and may still get something.
         while self._reading is not None and self._reading[0].is_abandoned:
             await self._reading[1].wait()
-        if self._got is not None:
+        if self._buffered is not None:
             return
         reader: Any = self._async
-        mine = thread.present_call(), asyncio.Event()
-        self._reading = self._reading or mine  # beside another thread's, the counterpart refuses it
+        this_read = thread.present_call(), asyncio.Event()
+        self._reading = (
+            self._reading or this_read
+        )  # beside another thread's, the counterpart refuses it
         try:
-            self._got = (self._item(await reader.__anext__()),)
+            self._buffered = (self._item(await reader.__anext__()),)
         finally:
-            if self._reading is mine:
+            if self._reading is this_read:
                 self._reading = None
-            mine[1].set()
+            this_read[1].set()
 
     def _continuation(self, revision: int) -> A:
         """Return a new counterpart for a forked child, whose parent has read up to `revision`."""

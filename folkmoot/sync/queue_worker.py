@@ -114,7 +114,7 @@ class Worker(Background[Pool]):
             UsageError: This is the master of a web server, or a reloader's parent.
         """
         timeout_s = None if timeout is None else seconds(timeout)
-        if self._here() is None and not self._is_closed:
+        if self._ensure_started() is None and not self._is_closed:
             raise UsageError(
                 f"{self!r} runs no jobs in a web server's master or a reloader's parent: "
                 "call start() instead of wait()"

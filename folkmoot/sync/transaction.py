@@ -82,10 +82,12 @@ class Transaction:
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
             raise self._async._not_a_method(operation)  # noqa: SLF001 - its counterpart
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
-        how = {name: async_argument(value) for name, value in options.items()}
+        async_options = {name: async_argument(value) for name, value in options.items()}
         if options.get("owned"):
             self._cluster.session().note_session_state()
-        outcome: Outcome[R] = self._async.do(counterpart, *map(async_argument, args), **how)
+        outcome: Outcome[R] = self._async.do(
+            counterpart, *map(async_argument, args), **async_options
+        )
         if isinstance(owner, Grant):
             self._grants.append(owner)
         elif isinstance(owner, Proxy):

@@ -127,7 +127,7 @@ def _temporary_sync_sessions() -> Iterator[None]:
             else:  # the test may have imported the application, which later tests also use
                 cluster._adopt(cluster._session.cluster.again())
         for mutex in _HELD - held_before:  # closing ends its grant, but not its local lock
-            if (hold := mutex._local().hold) is not None:
+            if (hold := mutex._gate().hold) is not None:
                 mutex._unwind(hold, 0)
         thread.run(sharing.retire_all)
         thread.run(views._unload_all)

@@ -144,11 +144,11 @@ class Lender:
         if self._handles is None and not self._has_failed:
             try:
                 import_module("folkmoot.sync.direct.loan")
-                bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+                wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
             except (ImportError, OSError, AttributeError):  # no ctypes, C library or descriptor
                 self._has_failed = True
             else:
-                self._handles = self._selector._selector, bell
+                self._handles = self._selector._selector, wakeup_fd
         return self._handles
 
     def _select_while_lent(self, timeout: float | None = None) -> Any:

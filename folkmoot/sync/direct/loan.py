@@ -55,12 +55,16 @@ class _PollEntry(ctypes.Structure):
 class Socket:
     """The system calls on one connection, as C functions without arguments."""
 
-    def __init__(self, link: ProtocolLink, descriptor: int, epoll: select.epoll, bell: int) -> None:
+    def __init__(
+        self, link: ProtocolLink, descriptor: int, epoll: select.epoll, wakeup_fd: int
+    ) -> None:
         self.link = link
-        self.bell = bell
+        self.wakeup_fd = wakeup_fd
         """An eventfd by which the event loop ends a borrower's wait."""
         buffer = ctypes.create_string_buffer(REPLY_BYTES_MAX)
-        entries = (_PollEntry * 2)(*(_PollEntry(one, select.POLLIN) for one in (descriptor, bell)))
+        entries = (_PollEntry * 2)(
+            *(_PollEntry(one, select.POLLIN) for one in (descriptor, wakeup_fd))
+        )
         self.received = memoryview(buffer)
         self.send = partial(_send, descriptor)
         self.wait = partial(_poll, ctypes.byref(entries), ctypes.c_ulong(2), REPLY_WAIT_MS)
@@ -157,9 +161,9 @@ class Loan:
         """Take the session back, with the borrower's claims and its unanswered request."""
         sock = self._socket
         if not self._lock.acquire(blocking=False):
-            os.eventfd_write(sock.bell, 1)
+            os.eventfd_write(sock.wakeup_fd, 1)
             self._lock.acquire()
-            os.eventfd_read(sock.bell)
+            os.eventfd_read(sock.wakeup_fd)
         self.session.end(self.progress)
         for claim in self.claims:
             claim.open()

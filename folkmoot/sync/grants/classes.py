@@ -91,14 +91,14 @@ class Grant:
     ) -> None:
         self._cluster = cluster
         self._async = counterpart
-        self._body = Holder(counterpart, _caller or present_call().caller)
-        self._process = self._body.process
+        self._holder = Holder(counterpart, _caller or present_call().caller)
+        self._process = self._holder.process
         self._entered: Block | None = None
         self._loan = _loan
         """The loan during which it was acquired, if that was on the direct path."""
         self._forgotten: finalize[..., Any] | None = None
-        if self._body.claim.scope is not None:
-            self._body.claim.handle = ref(self)
+        if self._holder.claim.scope is not None:
+            self._holder.claim.handle = ref(self)
 
     @property
     def token(self) -> int:
@@ -119,7 +119,7 @@ class Grant:
     def held(self) -> bool:
         """Whether the grant is still held. The non-raising form of `check()`."""
         is_held = self._process is this_process() and self._async.held
-        self._body.note_check()
+        self._holder.note_check()
         return is_held
 
     @property
@@ -133,9 +133,9 @@ class Grant:
             gone = Lost()  # without the parent's callbacks
             gone.set()
             return gone
-        self._body.claim.handle = None
-        self._body.note_use()
-        return self._body.lost
+        self._holder.claim.handle = None
+        self._holder.note_use()
+        return self._holder.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Register a callback for when `lost` is set. If it already is, the callback starts now.
@@ -148,8 +148,8 @@ class Grant:
             check_callback(callback, takes_argument=False)
         except UsageError as error:  # raising would stop programs that never lose a grant
             loggers.general.warning("%r.on_lost(): %s", self, error)
-        self._body.claim.handle = None
-        self._body.lost.add(callback)
+        self._holder.claim.handle = None
+        self._holder.lost.add(callback)
 
     def check(self) -> None:
         """Verify that the grant is still held. Does no I/O and is safe in any thread.
@@ -159,12 +159,12 @@ class Grant:
             NotHeld: The grant was released, or this is a forked child.
         """
         if self._process is not this_process():
-            raise NotHeld(f"process {self._process.number} holds {self!r}, and not its fork")
+            raise NotHeld(f"process {self._process.pid} holds {self!r}, and not its fork")
         try:
             self._async.check()
         finally:
-            if self._body.role is Role.MUTEX:
-                self._body.note_check()
+            if self._holder.role is Role.MUTEX:
+                self._holder.note_check()
 
     def release(self) -> None:
         """Release the grant to the next waiter. Idempotent.
@@ -180,17 +180,17 @@ class Grant:
     def __enter__(self) -> Self:
         undo = unless_left(self)
         self.check()
-        if self._body.block is None:  # otherwise `enter` raises, and the open block continues
+        if self._holder.block is None:  # otherwise `enter` raises, and the open block continues
             undo.append(self.abandon)
-        self._entered = self._body.enter()
+        self._entered = self._holder.enter()
         self._confirm_entry()
         return self
 
     def _confirm_entry(self) -> None:
         """Leave and raise if a loss, close or hand-over came just before the critical section."""
-        claim = self._body.claim
+        claim = self._holder.claim
         if claim.client.leaving is not None:
-            self._cluster.clean_up(self._body.report_late_entry)
+            self._cluster.clean_up(self._holder.report_late_entry)
         if not claim.is_held:
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
@@ -203,13 +203,13 @@ class Grant:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._body.close_block()
+            self._holder.close_block()
             if self._process is this_process():
                 if error is not None:
-                    error = _unless_stray(error)
-                body_ended = partial(self._body_ended, self._process.host.local.caller, error)
+                    error = _normalize_cancellation(error)
+                body_ended = partial(self._block_ended, self._process.host.local.caller, error)
                 if self._release_directly(body_ended):
-                    self._body.leave()
+                    self._holder.leave()
                 else:
                     self._cluster.clean_up(body_ended)
             elif error is None:
@@ -224,7 +224,7 @@ class Grant:
         """Release it on the direct path if possible. `then` runs if the loop has to finish that."""
         if self._loan is None:
             return False
-        session, claim = self._cluster._session, self._body.claim  # noqa: SLF001 - of this package
+        session, claim = self._cluster._session, self._holder.claim  # noqa: SLF001 - of this package
         loan, self._loan = self._loan, None
         if borrow(session.lane, session.process, is_cleanup=True) is not loan:
             return False
@@ -234,11 +234,11 @@ class Grant:
         return release.is_published
 
     async def _raise_if_lost(self) -> None:
-        claim = self._body.claim
+        claim = self._holder.claim
         if claim.ending is not None:
             raise NotHeld(str(claim.error(claim.ending)))
 
-    async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
+    async def _block_ended(self, caller: Caller, error: BaseException | None) -> None:
         await self.before_release(caller, has_returned=error is None)
         await self._async.body_ended(error)
 
@@ -252,11 +252,11 @@ class Grant:
     @property
     def is_entered(self) -> bool:
         """Whether the grant's `with` block is open, and was entered in this process."""
-        return self._process is this_process() and self._body.block is not None
+        return self._process is this_process() and self._holder.block is not None
 
     def enter_lease(self, lost: Lost) -> None:
         """Enter the grant as a lease's `with` block, and report a loss to the lease's event."""
-        self._body.report_to(lost)
+        self._holder.report_to(lost)
         self.__enter__()
 
     def enter_mutex(self, is_transferable: bool) -> None:
@@ -264,19 +264,19 @@ class Grant:
 
         `is_transferable` is true if a thread other than the acquirer may release the mutex.
         """
-        self._body.enter_mutex(is_transferable=is_transferable)
+        self._holder.enter_mutex(is_transferable=is_transferable)
         self._confirm_entry()
 
     def note_use(self) -> None:
         """Make close and exit also wait for the calling thread, if this is a transferable mutex."""
-        self._body.note_use()
+        self._holder.note_use()
 
     async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
         """This thread is about to say that its work has ended."""
 
     def abandon(self, was_received: bool = True) -> None:
         """Release it without waiting, unless it is released already."""
-        self._body.close_block()
+        self._holder.close_block()
         _end_as_cancelled(self._async, self._process, was_received=was_received)
         if self._forgotten is not None:  # Python would discard a Ctrl-C that arrives while it runs
             self._forgotten.detach()
@@ -378,8 +378,8 @@ class Task(Grant, Generic[V]):
         """
         task = self._async
         task._has_returned = has_returned  # noqa: SLF001 - its counterpart
-        task._was_told |= self._body.may_be_aware  # noqa: SLF001
-        if is_left_behind(caller) and self._body.claim.is_held and not task._is_done:  # noqa: SLF001
+        task._was_told |= self._holder.may_be_aware  # noqa: SLF001
+        if is_left_behind(caller) and self._holder.claim.is_held and not task._is_done:  # noqa: SLF001
             await put_back_and_exit([task])
 
 
@@ -438,7 +438,7 @@ def _end_as_cancelled(
         run_later(drop)
 
 
-def _unless_stray(error: BaseException) -> BaseException:
+def _normalize_cancellation(error: BaseException) -> BaseException:
     """Return a block's error, but count a cancellation that `asyncio.run()` leaked as a failure.
 
     A real cancellation reaches a block only in a running loop, or from anyio, which adds a message.

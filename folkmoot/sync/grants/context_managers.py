@@ -136,7 +136,7 @@ class Locks:
         """Wait for all of them, at most for the timeout; return the grants by name."""
         if self._grants:
             raise UsageError("these locks were entered before: ask the cluster for them again")
-        unless_left(self).append(self._give_back_all)
+        unless_left(self).append(self._abandon_all)
         try:
             self._grants = self.obtain()
             with ExitStack() as stack:
@@ -150,7 +150,7 @@ class Locks:
             raise
         return self._grants
 
-    def _give_back_all(self) -> None:
+    def _abandon_all(self) -> None:
         for grant in self._grants.values():
             grant.abandon()
 
@@ -177,7 +177,7 @@ class Entered(Proxy[E]):
         undo, frame = unless_left(self), statement_frame()
         request = LockRequest(self)
         grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain(), request)
-        claim = grant._body.claim  # noqa: SLF001 - of this module
+        claim = grant._holder.claim  # noqa: SLF001 - of this module
         try:
             undo.append(lambda: self._undo_enter(claim, grant))
             self._held[claim] = grant

@@ -39,7 +39,7 @@ def exclusive(
     chooser = lock_chooser(lock_named, name, key)
     timeout = lock_timeout(name, timeout, skip=skip)
 
-    def ask(lock: Entered[Any]) -> Any:
+    def request_lock(lock: Entered[Any]) -> Any:
         return lock._async.acquire(timeout=timeout)  # noqa: SLF001 - of this module
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
@@ -60,7 +60,7 @@ def exclusive(
             request = LockRequest(lock, timeout)
             try:
                 # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
-                grant = obtain(lock.cluster, Grant, partial(ask, lock), request)
+                grant = obtain(lock.cluster, Grant, partial(request_lock, lock), request)
             except LockTimeout:
                 if skip:
                     return None

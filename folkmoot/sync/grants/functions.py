@@ -66,7 +66,7 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
 
 async def run_under(grant: G, function: Callable[[G], R]) -> R:
     """Call `function(grant)` as the grant's block, in the thread that waits for this task."""
-    holder = grant._body  # noqa: SLF001 - of this module
+    holder = grant._holder  # noqa: SLF001 - of this module
     return await holder.run(
         lambda: finished_answer(function, call_hook.current.call(function, grant))
     )
@@ -77,8 +77,8 @@ def call_under(
 ) -> Callable[[Any], Awaitable[R]]:
     """Return what calls `function(grant)` in the thread that waits for this: its guarded body."""
 
-    async def lead(counterpart: Any) -> R:
-        term, call = kind(cluster, counterpart), present_call()
+    async def run_guarded(counterpart: Any) -> R:
+        held, call = kind(cluster, counterpart), present_call()
         if is_left_behind(call.caller):
             await put_back_and_exit([counterpart])
         has_returned = False
@@ -90,8 +90,8 @@ def call_under(
             return answer
 
         try:
-            return await run_under(term, in_thread)
+            return await run_under(held, in_thread)
         finally:
-            await term.before_release(call.caller, has_returned=has_returned)
+            await held.before_release(call.caller, has_returned=has_returned)
 
-    return lead
+    return run_guarded

@@ -57,7 +57,7 @@ def obtain(
 
     Call this directly, and without `*` or `**`: otherwise a signal handler can raise as it returns.
     """
-    if request is not None and type(request.lock._found) is Lock:  # noqa: SLF001 - its counterpart
+    if request is not None and type(request.lock._counterpart) is Lock:  # noqa: SLF001 - its counterpart
         loan = request.lock._borrow()  # noqa: SLF001
         if loan is not None:
             return _obtain_directly(loan, ask, request)  # type: ignore[return-value]
@@ -73,7 +73,7 @@ def _obtain_directly(loan: Loan, ask: Callable[[], Any], request: LockRequest) -
     cluster, session = lock._cluster, lock._session  # noqa: SLF001 - of this package
     caller = session.process.host.local.caller
     update_request(caller, is_acquiring=True)
-    direct = DirectAcquire(loan, lock._found._resource, caller, timeout)  # noqa: SLF001
+    direct = DirectAcquire(loan, lock._counterpart._resource, caller, timeout)  # noqa: SLF001
     try:
         counterpart = direct.send(_held.claim_options(ttl, label))
         if counterpart is not None:
@@ -107,12 +107,12 @@ def obtain_all(
         for name, counterpart in found.items():
             obtained[name] = kind(cluster, counterpart)
 
-    async def give_back(_: None) -> None:
+    async def abandon_all(_: None) -> None:
         for grant in obtained.values():
             grant.abandon(was_received=False)
 
     update_request(this_caller(), is_acquiring=True)
-    cluster.run(wait, give_back)
+    cluster.run(wait, abandon_all)
     return obtained
 
 
@@ -122,7 +122,7 @@ def obtain_any(
     """Wait for the first of several things; return its position, and what it gives, as a thread
     has it.
     """
-    waits = [_wait_of(one) for one in what]
+    waits = [_async_waitable(one) for one in what]
     found: tuple[int, Any] = 0, None
 
     async def ask() -> dict[str, Any]:
@@ -134,11 +134,11 @@ def obtain_any(
     return found[0], grants.get("", found[1])
 
 
-def _wait_of(what: Any) -> Any:
+def _async_waitable(what: Any) -> Any:
     """Return what the event loop knows a resource, or a method that waits for it, by."""
     if isinstance(what, partial):
         keywords = {name: getattr(one, "_async", one) for name, one in what.keywords.items()}
-        return partial(_wait_of(what.func), *what.args, **keywords)
+        return partial(_async_waitable(what.func), *what.args, **keywords)
     if isinstance(what, Proxy):
         return what._async  # noqa: SLF001 - what it stands for
     owner = getattr(what, "__self__", None)

@@ -94,7 +94,7 @@ class Blocks:
     def enter(self, block: Block) -> None:
         """Open a block around the calling code."""
         entered = _ENTERED.get()
-        _ENTERED.set((*map(ref, _open(entered)), ref(block)) if entered else (ref(block),))
+        _ENTERED.set((*map(ref, _still_open(entered)), ref(block)) if entered else (ref(block),))
         block.is_open = True
         if block.generators:
             self._in_generators.add(ref(block, self._in_generators.discard))
@@ -112,7 +112,7 @@ class Blocks:
     def enclosing(self, thread: object) -> list[Block]:
         """Return the blocks around the calling code."""
         entered = _ENTERED.get()
-        found = _open(entered) if entered else []
+        found = _still_open(entered) if entered else []
         if found:
             job = _current_job()
             found = [one for one in found if one.thread is thread and one.job is job]
@@ -120,7 +120,7 @@ class Blocks:
             _ENTERED.set(())
         if self._in_generators:
             stack = _running_generators()
-            others = _open(tuple(self._in_generators)) if stack else []
+            others = _still_open(tuple(self._in_generators)) if stack else []
             found += [one for one in others if one not in found and stack & {*one.generators}]
         return found
 
@@ -153,17 +153,17 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
 
 def statement_frame() -> FrameType | None:
     """Return the innermost frame outside `folkmoot.sync`."""
-    frame = _here()
+    frame = _outer_frame()
     while frame is not None and _MODULE_KINDS[frame.f_globals.get("__name__")] is _OWN:
         frame = frame.f_back
     return frame
 
 
-def _open(blocks: tuple[ref[Block], ...]) -> list[Block]:
+def _still_open(blocks: tuple[ref[Block], ...]) -> list[Block]:
     return [block for one in blocks if (block := one()) is not None and block.is_open]
 
 
-_here: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
+_outer_frame: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
 """Returns the caller's caller."""
 
 
@@ -172,7 +172,7 @@ def _current_job() -> FrameType | None:
     pool = sys.modules.get("concurrent.futures.thread")
     if pool is None:
         return None
-    frame, names = _here(), vars(pool)
+    frame, names = _outer_frame(), vars(pool)
     while frame is not None and frame.f_globals is not names:
         frame = frame.f_back
     return frame
@@ -180,7 +180,7 @@ def _current_job() -> FrameType | None:
 
 def _entering_generators() -> list[FrameType]:
     """Return the generators whose `with` statements are entering a block, through wrappers."""
-    found, frame = [], _here()
+    found, frame = [], _outer_frame()
     while frame is not None:
         code = frame.f_code
         if code.co_flags & CO_GENERATOR:
@@ -192,7 +192,7 @@ def _entering_generators() -> list[FrameType]:
 
 
 def _running_generators() -> set[FrameType]:
-    found, frame = set(), _here()
+    found, frame = set(), _outer_frame()
     while frame is not None:
         if frame.f_code.co_flags & CO_GENERATOR:
             found.add(frame)

@@ -40,7 +40,7 @@ class Call(Generic[R]):
     """One call of a thread into the event loop.
 
     - `_gate` is released by the loop: when the call has ended, or has something for the thread to
-      do, which is in `_request` then.
+      do, which is in `_callback` then.
     - `error` is what the function has raised.
     - It is cancelled by `_scope`, never by `Task.cancel`: that skips a task which has not begun,
       and breaks through shields.
@@ -48,18 +48,18 @@ class Call(Generic[R]):
 
     __slots__ = (
         "__weakref__",
-        "_called_back",
+        "_callback",
+        "_callback_done",
         "_caller",
         "_context",
-        "_earlier",
         "_function",
         "_gate",
         "_interruption",
         "_is_abandoned",
         "_is_cleanup",
+        "_is_finished",
         "_is_interruptible",
-        "_is_over",
-        "_request",
+        "_previous_undone",
         "_scope",
         "_task",
         "_thread",
@@ -93,17 +93,17 @@ class Call(Generic[R]):
         self._task: asyncio.Task[None] | None = None
         self._scope: anyio.CancelScope | None = None
         """Around the function, while that runs."""
-        self._earlier: asyncio.Event | None = None
+        self._previous_undone: asyncio.Event | None = None
         """The `_undone` of the caller's previous call, if that was abandoned."""
         self._undone: asyncio.Event
         """Created when it is abandoned. Set once it has sent its withdrawal or release."""
         self._is_abandoned = False
         self._is_cleanup = False
         """Whether the calling thread already knows that an enclosing block has to stop."""
-        self._is_over = False
-        self._request: Callable[[], None] | None = None
-        self._called_back: asyncio.Event | None = None
-        """Set once the thread has done what is in `_request`, or never will."""
+        self._is_finished = False
+        self._callback: Callable[[], None] | None = None
+        self._callback_done: asyncio.Event | None = None
+        """Set once the thread has done what is in `_callback`, or never will."""
         self._interruption: FolkmootError | None = None
         self._value: Any = None
 
@@ -118,14 +118,14 @@ class Call(Generic[R]):
         """Return what the function returned, or raise what it raised."""
         while True:
             pass_gate(self._gate)
-            request, self._request = self._request, None
+            request, self._callback = self._callback, None
             if request is None:
                 break
             process = this_process()
             request()
             if process is not this_process():
                 raise UsageError(
-                    f"process {os.getpid()} was forked in a function that process {process.number} "
+                    f"process {os.getpid()} was forked in a function that process {process.pid} "
                     "has called: end it there, with os._exit()"
                 )
         if self.error is not None:
@@ -147,16 +147,16 @@ class Call(Generic[R]):
     @property
     def is_calling_back(self) -> bool:
         """Whether it waits for a function that runs in the thread."""
-        return self._called_back is not None and not self._called_back.is_set()
+        return self._callback_done is not None and not self._callback_done.is_set()
 
     def start(self) -> None:
         """Begin, in a task of its own."""
-        self._earlier, self._caller.abandoned = self._caller.abandoned, None
+        self._previous_undone, self._caller.abandoned = self._caller.abandoned, None
         self._task = self._thread.loop.create_task(self._run(), context=self._context)
 
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
-        _PRESENT.set(ref(self))
+        _CURRENT_CALL.set(ref(self))
         if DIRECT_CALL.get() is not None:  # it comes from a direct call, or has interrupted one
             DIRECT_CALL.set(None)
         if self.blocks:
@@ -165,8 +165,8 @@ class Call(Generic[R]):
                 block.calls.add(self._on_loss)
             self._notice_loss()
         try:
-            if self._earlier is not None:
-                await self._let_abandoned_call_end(self._earlier)
+            if self._previous_undone is not None:
+                await self._let_abandoned_call_end(self._previous_undone)
             self.error = self._interruption
             if self.error is None:
                 with anyio.CancelScope() as self._scope:
@@ -184,10 +184,10 @@ class Call(Generic[R]):
         if self.blocks:
             self._leave_blocks()
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
-        self._task, self._scope, self._is_over = None, None, True
+        self._task, self._scope, self._is_finished = None, None, True
         if self._is_abandoned:
-            self._give_back()
-        self._open()
+            self._start_undo()
+        self._open_gate()
 
     def _leave_blocks(self) -> None:
         # An interruption can come too late to end the call. The thread then knows of no loss.
@@ -204,7 +204,7 @@ class Call(Generic[R]):
         with anyio.move_on_after(_UNDO_TIMEOUT_S):
             await undone.wait()
 
-    def _open(self) -> None:
+    def _open_gate(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
         if self._gate.locked():
             self._gate.release()
@@ -219,16 +219,16 @@ class Call(Generic[R]):
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
         self._is_abandoned, self._undone = True, asyncio.Event()
-        if self._task is not None or self._is_over:  # otherwise it was never started
+        if self._task is not None or self._is_finished:  # otherwise it was never started
             self._caller.abandoned = self._undone
-        if self._called_back is not None:
-            self._called_back.set()
+        if self._callback_done is not None:
+            self._callback_done.set()
         if self._scope is not None:
             self._scope.cancel()
-        elif self._is_over:
-            self._give_back()
+        elif self._is_finished:
+            self._start_undo()
 
-    def _give_back(self) -> None:
+    def _start_undo(self) -> None:
         self._thread.start_cleanup(self._undo_result)
 
     async def _undo_result(self) -> None:
@@ -248,11 +248,11 @@ class Call(Generic[R]):
         lost: it may have ended for that reason. Only Ctrl-C and an exit go on.
         """
         await self._end_if_interrupted()
-        ended = self._called_back = asyncio.Event()
+        ended = self._callback_done = asyncio.Event()
         outcome: list[Any] = [None, None]
         process = this_process()
 
-        def run_there() -> None:
+        def run_in_caller() -> None:
             try:
                 outcome[0] = function()
             except BaseException as error:
@@ -262,8 +262,8 @@ class Call(Generic[R]):
             if process is this_process():
                 self._thread.post(ended.set)
 
-        self._request = run_there
-        self._open()
+        self._callback = run_in_caller
+        self._open_gate()
         try:
             try:
                 await ended.wait()
@@ -301,7 +301,7 @@ class Call(Generic[R]):
         await anyio.lowlevel.checkpoint_if_cancelled()
 
 
-_PRESENT: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
+_CURRENT_CALL: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
 """Weak, as the call has this context: each would be left to the garbage collector, and every next
 one built in cold memory.
 """
@@ -309,6 +309,6 @@ one built in cold memory.
 
 def present_call() -> Call[Any]:
     """Return the call for which this task of the event loop works."""
-    call = _PRESENT.get()()
+    call = _CURRENT_CALL.get()()
     assert call is not None, "a call lives while its task does"
     return call

@@ -24,7 +24,7 @@ from folkmoot.system.event_loop import waker
 
 STOP_WITHIN_S = 2.0
 """How long `stop` waits for the thread."""
-STILL_S = 2.0
+PAUSE_MAX_S = 2.0
 """A fork waits so long for the event loop to stand still, if something blocks it."""
 
 
@@ -114,18 +114,18 @@ class LoopThread:
         return task
 
     def pause(self) -> None:
-        """Have it stand still, between two of its steps, until `resume`; for STILL_S at most."""
-        standing = native.closed_lock()
+        """Have it stand still, between two of its steps, until `resume`; for PAUSE_MAX_S at most."""
+        paused = native.closed_lock()
         resumed = self._resumed = native.SimpleQueue()
 
-        def stand_still() -> None:
-            standing.release()
+        def wait_for_resume() -> None:
+            paused.release()
             with suppress(Empty):
-                resumed.get(timeout=STILL_S)
+                resumed.get(timeout=PAUSE_MAX_S)
 
         with suppress(ClosedError):
-            self.post(stand_still)
-            standing.acquire(timeout=STILL_S)
+            self.post(wait_for_resume)
+            paused.acquire(timeout=PAUSE_MAX_S)
 
     def resume(self) -> None:
         """Go on."""
@@ -165,11 +165,11 @@ class LoopThread:
 
     async def _serve(self) -> None:
         self._stopping = asyncio.Event()
-        self._wake = waker(self.loop, self._take_posted)
+        self._wake = waker(self.loop, self._run_posted)
         self._started.put(None)
         await self._stopping.wait()
 
-    def _take_posted(self) -> None:
+    def _run_posted(self) -> None:
         self._round += 1
         while self.posted:
             self.posted.popleft()()

@@ -28,7 +28,7 @@ class Process:
     """What there is once per process: the thread, once it is needed."""
 
     def __init__(self) -> None:
-        self.number = os.getpid()
+        self.pid = os.getpid()
         self.thread: LoopThread | None = None
         self.lock = _thread.RLock()
         """Not gevent's lock: code that holds it must not switch greenlets."""
@@ -70,7 +70,7 @@ _CHILD_OF: dict[Process, Process] = {}
 def this_process() -> Process:
     """Return the one that stands for this process: another one in a fork."""
     process = _PROCESS
-    if process.number != os.getpid():  # uWSGI forks without telling Python
+    if process.pid != os.getpid():  # uWSGI forks without telling Python
         _forked(process)
     return _PROCESS
 

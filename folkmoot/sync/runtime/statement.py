@@ -25,7 +25,7 @@ Undo = list[Callable[[], object]]
 
 
 class _Latest(threading.local):
-    found: ref[partial[None]] | None = None
+    bound_exit: ref[partial[None]] | None = None
     """What this thread has last found as an `__exit__`."""
 
 
@@ -49,9 +49,9 @@ class _Exit:
         if instance is None:
             return self._function
         # No bound method: the interpreter takes that apart, and frees it, before it is called.
-        found = partial(_leave, self._function, instance, [])
-        _LATEST.found = ref(found)
-        return found
+        bound_exit = partial(_leave, self._function, instance, [])
+        _LATEST.bound_exit = ref(bound_exit)
+        return bound_exit
 
 
 def watched(function: F) -> F:
@@ -64,21 +64,21 @@ def unless_left(instance: object) -> Undo:
 
     That may be in any thread, so it must not wait; and after `__exit__` has done all or a part.
     """
-    latest, _LATEST.found = _LATEST.found, None
-    found = None if latest is None else latest()
+    latest, _LATEST.bound_exit = _LATEST.bound_exit, None
+    bound_exit = None if latest is None else latest()
     undo: Undo = []
-    if found is not None and found.args[1] is instance:
-        watcher = _Watcher(found, _undo)
-        found.args[2].append(watcher)
+    if bound_exit is not None and bound_exit.args[1] is instance:
+        watcher = _Watcher(bound_exit, _undo)
+        bound_exit.args[2].append(watcher)
         _WATCHED[watcher] = undo, os.getpid()
     return undo
 
 
 def _leave(
-    function: Callable[..., None], instance: object, watchers: list[Any], *how: object
+    function: Callable[..., None], instance: object, watchers: list[Any], *exc_info: object
 ) -> None:
     try:
-        function(instance, *how)
+        function(instance, *exc_info)
     except GrantLost:  # it has done its work
         _detach(watchers)
         raise

@@ -85,7 +85,7 @@ class _Share:
         in_transaction = bool(others and self.session.cluster.client.transactions)
         return in_transaction or any(other.is_busy for other in others)
 
-    def tidy(self) -> None:
+    def close_if_unused(self) -> None:
         """Close the session if it is retired and idle, or later if it stays unused."""
         if self.is_retired and not self.is_busy_besides(None):
             self.members.clear()
@@ -99,7 +99,7 @@ class _Share:
     def _expire(self) -> None:
         if not self.members:
             self.is_retired = True
-            self.tidy()
+            self.close_if_unused()
 
 
 class Member(Session):
@@ -157,12 +157,12 @@ class Member(Session):
         """Return whether another copy uses the same session."""
         return other in self._share.members
 
-    def pass_on(self, request: Request, heir: Member) -> None:
+    def transfer(self, request: Request, successor: Member) -> None:
         """Let a request last as long as another copy, which is new or uses the same session."""
-        heir._share.members.discard(heir)
-        heir._share, heir.cluster, heir._is_used = self._share, self.cluster, True
-        self._share.members.add(heir)
-        self._share.owners[request] = heir
+        successor._share.members.discard(successor)
+        successor._share, successor.cluster, successor._is_used = self._share, self.cluster, True
+        self._share.members.add(successor)
+        self._share.owners[request] = successor
 
     def requests(self) -> list[Request]:
         """Return the open requests that its calls have made."""
@@ -233,7 +233,7 @@ class Member(Session):
         finally:
             self._calls.discard(call)
             if share.is_retired:
-                share.tidy()
+                share.close_if_unused()
 
     async def start(self) -> None:
         """Start the shared client."""
@@ -243,7 +243,7 @@ class Member(Session):
         """End this copy, and the session too if no other copy is open."""
         await self._end(keeps_session=bool(self._share.members - {self}))
 
-    def let_go(self) -> None:
+    def on_collected(self) -> None:
         """End this copy, and keep the session for the next one."""
         if thread.this_process().thread is None:
             self._share.members.discard(self)
@@ -264,7 +264,7 @@ class Member(Session):
             self._has_ended = True
             if self in share.members:
                 share.members.remove(self)
-                share.tidy()
+                share.close_if_unused()
 
     async def _end_requests(self) -> None:
         closing = Closing(self.requests, (), self.closers)  # the other copies continue to acquire
@@ -309,4 +309,4 @@ async def retire_all() -> None:
     for share in list(_SHARES.values()):
         if share.session.process is thread.this_process():
             share.is_retired = True
-            share.tidy()
+            share.close_if_unused()

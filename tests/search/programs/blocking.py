@@ -426,7 +426,7 @@ class Program:
             tables = [(c.requests.all(), c.requested, c.core.pipeline.in_flight) for c in clients]
             return [one for three in tables for table in three for one in table]
 
-        is_locked = self.mutex._local().lock.locked()
+        is_locked = self.mutex._gate().lock.locked()
         return [*self.rival.call(holders), *thread.run(requests), *["the mutex"] * is_locked]
 
 

@@ -114,7 +114,7 @@ def test_a_job_is_acknowledged_during_a_close_unless_it_noticed(url, jobs, form,
     def job(task, outer=None):
         begun.set()
         if notices == "nothing":
-            wait_until(lambda: task._body.claim.ending)
+            wait_until(lambda: task._holder.claim.ending)
         elif notices == "held":
             wait_until(lambda: not task.held)
         else:

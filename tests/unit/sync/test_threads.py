@@ -74,14 +74,14 @@ def test_a_body_does_not_begin_if_its_grant_passes_on_as_it_is_entered(
 ) -> None:
     lock = cluster.lock("revoked on entering")
     grant = lock.acquire()
-    enter = grant._body.enter
+    enter = grant._holder.enter
 
     def enter_late() -> Any:
         lock.extend(grant, 0.01)
         assert grant.lost.wait(30)
         return enter()
 
-    with mock.patch.object(grant._body, "enter", enter_late), pytest.raises(folkmoot.LockLost):
+    with mock.patch.object(grant._holder, "enter", enter_late), pytest.raises(folkmoot.LockLost):
         with grant:
             pytest.fail("the lock has passed on")
 
