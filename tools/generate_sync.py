@@ -1,18 +1,17 @@
-"""Writes `folkmoot/sync/generated.py` from the asynchronous classes.
+"""Generates `folkmoot/sync/generated.py` from the async classes.
 
-Run it with `python -m tools.generate_sync`.
-Each public method gets the signature and the docstring of its counterpart, and a body that calls it
-in the event loop's thread. What a method returns decides how:
+Run it with `python -m tools.generate_sync`. Each public method gets the signature and docstring of
+the async method, and a body that calls that method. The return type selects the form of the body:
 
-    async, plain data          self._run(lambda: self._async.get(key))
+    plain data                 self._run(lambda: self._async.get(key))
     the same, and in DIRECT    self._run_method(lambda proxy: proxy.get(key))
-    async, a grant             obtain(self._cluster, Grant, lambda: self._async.acquire())
+    a grant                    obtain(self._cluster, Grant, lambda: self._async.acquire())
     a resource's proxy         Map(self, lambda cluster: cluster.map(name))
-    a watch or the like        Watch(self._cluster, lambda: self._async.watch())
-    something to be entered    Guarded(self._cluster, Grant, lambda: self._async.hold(), ...)
+    a reader, view or entry    Watch(self._cluster, lambda: self._async.watch())
+    a grant's context manager  Guarded(self._cluster, Grant, lambda: self._async.hold(), ...)
 
-What cannot be done by rule is in BY_HAND. Every name in a signature is imported from where the
-asynchronous module has it, or from `folkmoot.sync` where it has a class of that name.
+`BY_HAND` lists the methods that fit no rule. A name in a signature refers to the blocking class of
+that name if there is one, and otherwise to the same object as in the async module.
 """
 
 from __future__ import annotations
@@ -82,7 +81,7 @@ BASES = {
     "Waiting": "Proxy",
     "Proxy": "Proxy",
 }
-"""What stands for the base of an asynchronous class."""
+"""Maps each async base class to the blocking base class that replaces it."""
 LEFT_OUT = {
     "client",  # belongs to the event loop
     "start",  # ClusterBase has these
@@ -91,7 +90,7 @@ LEFT_OUT = {
     "is_embedded",
     "again",
 }
-"""Of `Cluster`."""
+"""The public members of the async `Cluster` that are not generated."""
 BY_HAND = {
     "Cluster.exclusive": "exclusive(self.lock, name, key, timeout, skip=skip)",
     "Cluster.hand_over": "HandOver(self, within, timeout)",
@@ -153,7 +152,7 @@ AS_DICT = '''
         """Return a `MutableMapping` that reads and writes this map."""
         return MapDict(self)
 '''
-"""Only the blocking `Map` has this, because the methods of a mapping cannot be awaited."""
+"""The source of `Map.as_dict()`. The async `Map` lacks it, since `d[key] = x` cannot be awaited."""
 MUTEX_HINTS = {
     "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()`. For the interface "
     "of threading.Lock, use `cluster.mutex(name)",
@@ -180,7 +179,7 @@ DOCSTRING_REWRITES = [
     (r"await (cluster|\w+\.)", r"\1"),
     (r"folkmoot\.open", "folkmoot.sync.open"),
 ]
-"""What is different for threads in the docstrings: patterns, and what stands there instead."""
+"""The patterns and replacements that adapt an async docstring to threads."""
 
 
 class Module:
@@ -213,7 +212,7 @@ def _defined(node: ast.stmt) -> Iterator[str]:
 
 
 class Writer:
-    """The text of the generated module."""
+    """Builds the source of the generated module, and collects the imports that it needs."""
 
     def __init__(self) -> None:
         self.imports: dict[str, str] = {
@@ -288,7 +287,8 @@ class Writer:
         lines += [derived] if derived else []
         if name == "Map":
             lines.append(AS_DICT)
-        left_out = LEFT_OUT if name == "Cluster" else {"configuration"}  # for who makes one
+        # `configuration` is only for the async cluster, which calls it to create a proxy.
+        left_out = LEFT_OUT if name == "Cluster" else {"configuration"}
         written: set[str] = set()
         for owner, owner_module in family:
             methods = [one for one in owner.body if isinstance(one, _FUNCTION)]
@@ -306,7 +306,8 @@ class Writer:
         self, owner: str, node: ast.FunctionDef | ast.AsyncFunctionDef, module: Module
     ) -> str:
         decorators = [ast.unparse(one) for one in node.decorator_list]
-        decorators = [one for one in decorators if one != "acquires"]  # it concerns tasks only
+        # `@acquires` applies only to async tasks.
+        decorators = [one for one in decorators if one != "acquires"]
         returned = ast.unparse(node.returns) if node.returns else "None"
         if f"{owner}.{node.name}" == "Election.run":
             returned = "R"
@@ -371,7 +372,7 @@ class Writer:
         return f"{'return ' if returned != 'None' else ''}{run}(lambda: {async_call})"
 
     def need(self, name: str, module: Module) -> None:
-        """Import a name of a signature, if it is one that has to be."""
+        """Record the import or type variable that a name in a signature needs, if any."""
         if name in CLASSES:
             return
         home = HOMES.get(name) or module.homes.get(name, "")
@@ -391,7 +392,7 @@ _DERIVED = """
 
 
 def _class_and_bases(node: ast.ClassDef, module: Module) -> Iterator[tuple[ast.ClassDef, Module]]:
-    """Go through a class and its bases up to `Proxy`, each with its module."""
+    """Yield a class and its bases in `BASES`, except `Proxy`, each with its module."""
     yield node, module
     for base in node.bases:
         name = ast.unparse(base).partition("[")[0]
@@ -404,7 +405,7 @@ _FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def _hints(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]:
-    """Return what to write instead of what (see `usage_hints`), without `async` and `await`."""
+    """Return the usage hints of a class's `@instead` decorator, without `async` and `await`."""
     decorator = next(one for one in node.decorator_list if ast.unparse(one).startswith("instead("))
     assert isinstance(decorator, ast.Call), f"{name}: instead({{...}}) is needed"
     forms: dict[str, str] = ast.literal_eval(decorator.args[0])
@@ -448,7 +449,7 @@ def _passed(owner: str, node: _FUNCTION) -> str:
 
 
 def _docstring(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, indent: int) -> str:
-    """Return the counterpart's docstring in the words of threads, filled anew where needed."""
+    """Return an async docstring reworded for threads, and rewrapped if a line became too long."""
     text = ast.get_docstring(node)
     assert text, f"{node.name} is public and has no docstring"
     for old, new in DOCSTRING_REWRITES:
@@ -476,7 +477,7 @@ def _indented(text: str) -> str:
 
 
 def _formatted(source: str) -> str:
-    """Format as the rest of the package is."""
+    """Sort the imports, remove unused ones, and format the source with Ruff."""
     ruff = [sys.executable, "-m", "ruff"]
     for command in (["check", "--select", "I,F401", "--fix"], ["format"]):
         done = subprocess.run(

@@ -3,8 +3,20 @@
     with folkmoot.sync.open() as cluster:
         with cluster.lock("nightly").hold(timeout=5) as held: ...
 
-Each class wraps its async counterpart. All clusters share one background event loop (`runtime/`).
-Do not edit `generated.py`: it is generated from the async API.
+Each blocking object wraps an async one, its *counterpart*. A method posts a call of the counterpart
+to a background event loop, which all clusters share, and blocks until the result arrives. A simple
+call on an idle connection can instead use the socket from the calling thread: the *direct path*.
+
+Reading order, from the lowest layer up:
+
+* `runtime/` has the event loop and the calls into it. `direct/` has the direct path, which you can
+  skip at first.
+* `cluster.py` and `proxy.py` have the base classes of clusters, resources and iterators.
+* `grants/` ties locks, leadership and jobs to the threads that hold them.
+* `background.py` is the base of callbacks, campaigns and workers. `grace.py` and `shutdown.py` stop
+  them at exit, and `workers/` adapts to web servers and process pools.
+* `generated.py` has `Cluster` and the primitives. Do not edit it: `tools/generate_sync.py` derives
+  it from the async API. Its longer method bodies are in `special_cases.py`.
 
 May import `api` and the layers below it.
 """
@@ -25,7 +37,7 @@ from folkmoot.sync import generated
 from folkmoot.sync.blocking import Blocking
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.campaign import Campaign
-from folkmoot.sync.generated import *  # noqa: F403 - all that stand for asynchronous ones
+from folkmoot.sync.generated import *  # noqa: F403 - `Cluster` and the primitives
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.grant import Firing, Grant, Guarded, Locks, Task, Term
 from folkmoot.sync.hand_over import HandOver
@@ -150,7 +162,7 @@ def open(
     )
 
 
-if not TYPE_CHECKING:  # for them it takes what is written above
+if not TYPE_CHECKING:  # type checkers must see the signature of `open`, not the wrapper
     open = explained(
         open, {**_opening.SETTING_HINTS, "open(timeout=)": "cluster.wait_ready(timeout=5)"}
     )

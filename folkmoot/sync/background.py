@@ -45,10 +45,12 @@ _DEFERRED = (
 
 
 class Policy(NamedTuple):
-    """The processes in which one kind of work runs."""
+    """Says which processes run one kind of background work, such as campaigns or callbacks."""
 
     in_master: bool
-    """If false, starting it in a web server's master starts it in each worker instead."""
+    """Whether the work may run in the master process of gunicorn or uWSGI. If not, starting the
+    work there starts it in each of the server's workers instead.
+    """
     in_reloader: bool
     after_fork: AfterFork
     """What a child does if the work was running in its parent."""
@@ -65,11 +67,15 @@ CALLBACK = Policy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
 SCHEDULER = Policy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
 
 REGISTRY: WeakKeyDictionary[Background[Any], Background[Any] | None] = WeakKeyDictionary()
-"""All work. Work that a fork has to handle maps to itself, which keeps it alive."""
+"""Has every `Background` object as a weak key. The value is None, or the object itself if a forked
+child has to start it or warn about it. That strong reference keeps the object alive.
+"""
 
 
 class Run(NamedTuple, Generic[L]):
-    """The work in one process."""
+    """One process's run of background work: its state, and an event that is set when it has
+    ended.
+    """
 
     loop: L
     finished: Lost
@@ -84,7 +90,9 @@ class Background(Generic[L]):
     def __init__(self, cluster: ClusterBase) -> None:
         self._cluster = cluster
         self._runs: dict[Process, Run[L]] = {}
-        """A child keeps its parent's runs, and never touches them."""
+        """The run in each process. A forked child keeps its parent's entry, but never stops or
+        resumes it.
+        """
         self._is_closed = False
         self._outlives_test = REDIRECTION.address is None or _is_called_by("importlib._bootstrap")
         REGISTRY[self] = None
@@ -106,7 +114,11 @@ class Background(Generic[L]):
         return self._runs.get(this_process())
 
     def _ensure_started(self, loop: L | None = None) -> L | None:
-        """Return this process's loop. The first call starts it, if the policy allows."""
+        """Start the work in this process if necessary, and return the state of its run.
+
+        Returns None if the work has not started here, and is closed or barred from this process by
+        its policy.
+        """
         if self._run is None and not self._is_closed and self._policy.allows_this_process():
             new = Run(loop or self._new_loop(), Lost())
             if self._runs.setdefault(this_process(), new) is new:  # another thread may be first
@@ -119,7 +131,11 @@ class Background(Generic[L]):
         return run.loop if (run := self._run) else None
 
     def _prepare_exit(self, loop: L) -> Callable[[], Awaitable[None]] | None:
-        """Arrange a worker's grace at exit. Return any check that the host allows such an exit."""
+        """Arrange for a worker's running jobs to get their grace period at exit.
+
+        For a worker or campaign that the application does not appear to close itself, return a
+        check that warns if uvicorn will skip the exit handlers.
+        """
         if self._policy is WORKER:
             grace.prepare()
         if self._policy in (WORKER, CAMPAIGN) and uvicorn_check.applies_to_caller():
@@ -135,7 +151,9 @@ class Background(Generic[L]):
         run.finished.set()
 
     def _start(self) -> None:
-        """Start it here, or else in each worker that this process forks."""
+        """Start the work in this process. In a web server's master where the policy forbids that,
+        start it in each forked worker instead.
+        """
         if not (
             self._ensure_started() or self._is_closed or self._policy.in_master or REGISTRY[self]
         ):
@@ -143,14 +161,18 @@ class Background(Generic[L]):
             after_uwsgi_fork(partial(self._after_fork, can_start=True))
 
     def _stop(self) -> Run[L] | None:
-        """Close it without waiting. Idempotent."""
+        """Close the work without waiting, and return this process's run, if any. Idempotent."""
         self._is_closed, REGISTRY[self] = True, None
         if run := self._run:
             _interrupt(run.loop)
         return run
 
     def _suspend(self) -> tuple[Run[L] | None, Callable[[], None]]:
-        """Stop it, and also return a function that restores it in its cluster's next session."""
+        """Stop the work without a grace period, to isolate a test.
+
+        Returns this process's run, if any, and a function that restores the work in the cluster's
+        next session.
+        """
         if self._run is not None:
             self._run.loop.grace_s = 0.0
         was_closed, run = self._is_closed, self._stop()
@@ -165,8 +187,9 @@ class Background(Generic[L]):
         return run, restore
 
     def _watch_forks(self, *, may_start: bool) -> None:
-        # A hook that starts threads must follow those that close the parent's files and sockets.
-        # Hooks run in order and cannot be unregistered, so a new one disables the others.
+        # A fork hook that starts threads must run after the hooks that close the parent's files and
+        # sockets. Hooks run in order of registration and cannot be removed, so register a new one,
+        # which disables this module's earlier hooks.
         REGISTRY[self] = self
         if may_start or not _latest_hook:
             _latest_hook[:] = [hook := object()]
@@ -204,13 +227,14 @@ class Background(Generic[L]):
             if not isinstance(error, Exception):
                 raise
         finally:
-            if process is this_process():  # or the work has forked, and this is the child
+            # Skip the cleanup in a child that the work itself has forked.
+            if process is this_process():
                 self._ended(loop)
                 run.finished.set()
 
 
 def registered() -> list[Background[Any]]:
-    """Return all work, oldest first. Other threads may add more meanwhile."""
+    """Return all `Background` objects, oldest first. Safe while other threads create more."""
     return [work for reference in REGISTRY.keyrefs() if (work := reference())]
 
 
@@ -231,7 +255,7 @@ def _interrupt(loop: Loop) -> None:
 
 
 def _start_cluster(cluster: ClusterBase, loop: Loop) -> bool:
-    """Start a cluster, retrying temporary errors. Returns False if the loop is over first."""
+    """Start a cluster, retrying temporary errors. Return False if the work is stopped first."""
     retry = BackgroundRetry(cluster.session().cluster.client, f"{loop.title} cannot start")
     while not loop.is_over():
         try:
@@ -262,9 +286,10 @@ def _forked(hook: object) -> None:
 
 
 def _notify(*, can_start: bool = True) -> None:
-    with this_process().lock:  # restarted work gets here too, when it starts the event loop
+    # Restarted work also calls this function, from its own thread, when it starts the event loop.
+    with this_process().lock:
         for work in filter(REGISTRY.get, registered()):
-            work._after_fork(can_start=can_start)  # noqa: SLF001 - of this module
+            work._after_fork(can_start=can_start)  # noqa: SLF001
 
 
 _latest_hook: list[object] = []

@@ -49,7 +49,7 @@ class _Delivery(Loop):
         self.stream: Any = None
         self._reading = Asking()
         self._item: object = None
-        """What the thread is handling."""
+        """The event or message that the callback is handling, or None between calls."""
         self._until_stopped = ExitStack()
 
     def stop(self) -> None:
@@ -104,13 +104,15 @@ class Callback(Background[_Delivery]):
         return _Delivery(repr(self))
 
     def _start(self, stream: object = None) -> None:
-        """Subscribe in the caller, which gets any error, and then start the thread."""
+        """Subscribe first, so that the caller receives any error, and then start the callback's
+        thread.
+        """
         loop, self.error = self._new_loop(), None
         loop.stream = self._cluster.make(self._reader._make) if stream is None else stream
         try:
             self._cluster.run(partial(loop.subscribe, self._client, self._timeout))
             self._revision: int = getattr(loop.stream, "revision", 0)
-            """The function has handled everything up to here."""
+            """The revision up to which the callback has handled all events."""
             self._ensure_started(loop)
         except BaseException:
             self._ended(loop)
@@ -151,7 +153,8 @@ class Callback(Background[_Delivery]):
         return self
 
     def _after_fork(self, *, can_start: bool) -> None:
-        # A child of the function itself would get the same event, and fork again without end.
+        # Do not restart in a child that the callback's own function forked. That child would
+        # receive the same event and fork again, without end.
         if self._run is None and any(run.loop.calls.is_current for run in self._runs.values()):
             self._policy = CALLBACK._replace(after_fork=AfterFork.NOTHING)
         super()._after_fork(can_start=can_start)
@@ -171,7 +174,9 @@ class Callback(Background[_Delivery]):
 
     def _work(self, loop: _Delivery) -> None:
         client, process = self._client, thread.this_process()
-        if loop.stream is None:  # in a forked child, where no caller could handle a temporary error
+        # Only a restart after a fork has no stream yet. No caller could handle a temporary error
+        # there, so mark the subscription as established, which makes it retry.
+        if loop.stream is None:
             loop.stream = self._reader._continuation(self._revision)  # noqa: SLF001
             opening_of(loop.stream, client).is_established = True
             self._cluster.run(partial(loop.subscribe, client, None))
@@ -189,7 +194,8 @@ class Callback(Background[_Delivery]):
             if inspect.iscoroutine(result):
                 result.close()
                 self._log(_async_error(self._function))
-        except (Exception, asyncio.CancelledError) as error:  # no task can cancel this thread
+        except (Exception, asyncio.CancelledError) as error:
+            # Nothing can cancel a thread, so a `CancelledError` is the function's own failure.
             session = self._cluster._session  # noqa: SLF001 - `session()` can raise in a fork
             has_ended = session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
             if isinstance(error, CLOSED) and has_ended:

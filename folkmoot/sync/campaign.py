@@ -34,7 +34,9 @@ Function = Callable[[Term[Any]], object]
 
 
 class _Candidate(Candidacy[election.Term[V]]):
-    """A campaign in one process. The application's functions run in its thread."""
+    """A campaign's state in one process. `on_elected` and `on_lost` run in the campaign's
+    thread.
+    """
 
     def __init__(
         self, proxy: Proxy[Any], functions: tuple[Function | None, Function | None]
@@ -46,7 +48,7 @@ class _Candidate(Candidacy[election.Term[V]]):
 
     async def lead(self, counterpart: election.Term[V]) -> None:
         term = self.blocking_term = Term(self._cluster, counterpart)
-        call, holder = thread.present_call(), term._holder  # noqa: SLF001 - it guards the term
+        call, holder = thread.present_call(), term._holder  # noqa: SLF001
         if self._on_lost is not None:
             holder.expect_epilogue()
         try:
@@ -106,7 +108,9 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         self._unstarted = Candidacy[election.Term[V]](proxy)
         self._nominate()  # checks the arguments
         self._needs_start = functions != (None, None) and CAMPAIGN.allows_this_process()
-        """Whether to warn if it is dropped now."""
+        """Whether to warn that the campaign was never started, if it is garbage collected
+        unclosed.
+        """
 
     @property
     def is_leader(self) -> bool:
@@ -179,12 +183,14 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         return self._cluster.run(lambda: self._proxy._async.leader(**options))  # noqa: SLF001
 
     def resign(self) -> None:
-        """End the current term, if any, and rejoin the queue. Waits for the functions to return."""
+        """End the current term, if any, and rejoin the queue. Waits for `on_elected` and
+        `on_lost`.
+        """
         if (run := self._run) and run.loop.blocking_term is not None:
             self._cluster.clean_up(run.loop.resign)
 
     def close(self) -> None:
-        """Resign and leave the election. Waits for the functions to return. Idempotent."""
+        """Resign and leave the election. Waits for `on_elected` and `on_lost`. Idempotent."""
         if (run := self._stop()) and self._is_active(run.loop):
             with suppress(ClosedError):
                 self._cluster.clean_up(run.loop.close)
@@ -208,7 +214,8 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
                 f"{self!r} has a lease, which is one holder, so process {os.getpid()} would lead "
                 "together with its parent and siblings: create a lease and a campaign in each"
             )
-        self._nominate()  # raises to the caller, as in a fork of an embedded cluster
+        # Let the caller see any error, such as the use of an embedded cluster after a fork.
+        self._nominate()
         return _Candidate(self._proxy, self._functions)
 
     def _work(self, loop: _Candidate[V]) -> None:

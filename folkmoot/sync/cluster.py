@@ -49,12 +49,18 @@ class Session:
         self._is_started = False
         self.has_failed = False
         self.is_closed = False
-        """It never starts, if it has not."""
+        """Whether the session was closed. A session that is closed before it starts can never
+        start.
+        """
         self._start: asyncio.Task[AsyncCluster] | None = None
         self.closers: set[object] = set()
-        """The threads that wait in `close()`, and the grants around those calls."""
+        """The threads that are waiting in `close()`, and the grants whose blocks enclose those
+        calls. The close must not wait for these.
+        """
         self.lane: Lane | None = None
-        """Its access to the direct path, once it has started."""
+        """Lends the session's socket to calling threads. None before the session starts, and where
+        the direct path is unavailable.
+        """
 
     @property
     def is_started(self) -> bool:
@@ -63,7 +69,7 @@ class Session:
 
     @property
     def is_direct(self) -> bool:
-        """Whether a call can skip `perform`."""
+        """Whether a call can run without `perform`, because the cluster has already started."""
         return self._is_started
 
     @property
@@ -78,26 +84,41 @@ class Session:
 
     @property
     def own_clients(self) -> list[Client]:
-        """The clients that certainly end when it is closed."""
+        """The clients that no other cluster object shares, and that therefore end with this
+        session.
+        """
         return [self.cluster.client]
 
     def join(self, siblings: weakref.WeakSet[Any]) -> None:
-        """Make its client one of a cluster's clients, from the time that it starts."""
+        """Set the group of clients that belong to the same blocking cluster. This session's client
+        adds itself to the group when it starts.
+        """
         self.cluster.client.siblings = siblings
 
     def note_proxy(self, proxy: object) -> None:
-        """Note an async proxy that was created. Only a shared session needs to (`sharing.py`)."""
+        """Handle a new async proxy. Only a shared session (`workers/sharing.py`) needs this
+        hook.
+        """
 
     def note_session_state(self) -> None:
-        """Note a write that lasts as long as the session. Only a shared session needs to."""
+        """Handle a write that lasts as long as the session, such as one with `owned=True`.
+
+        Only a shared session (`workers/sharing.py`) needs this hook.
+        """
 
     def back_off(self) -> None:
-        """Note a call that could not use the loan that it found."""
+        """Record that a call tried the direct path but needed the event loop, so lending may
+        pause.
+        """
         if self.lane is not None:
             self.lane.back_off()
 
     def stop_acquiring(self) -> None:
-        """Prepare to close. Only a shared session needs to, because its client cannot be paused."""
+        """Refuse new acquisitions before a close.
+
+        Only a shared session (`workers/sharing.py`) needs this hook. Otherwise the close pauses the
+        whole client.
+        """
 
     def monopolize(self) -> None:
         """Stop sharing the session with other clusters."""
@@ -108,19 +129,20 @@ class Session:
         return await function()
 
     async def start(self) -> None:
-        """Start it, once; later calls wait for that. Raises what the first one raises."""
+        """Start the cluster. All calls share one attempt, and raise its error if it fails."""
         if self._start is None:
             if self.is_closed:
                 raise ClosedError(f"{self.cluster!r} was closed before its first use: open another")
             _OPEN.add(self)
             self.cluster.client.siblings.add(self.cluster.client)
-            # In a context of its own: that of this call would live for as long as the cluster.
+            # Use an empty context. The cluster's tasks would otherwise keep the first caller's
+            # context variables alive.
             loop, context = asyncio.get_running_loop(), contextvars.Context()
             self._start = loop.create_task(self.cluster.start(), context=context)
         try:
             await asyncio.shield(self._start)
         except Exception:
-            self.has_failed = True  # the next call begins another one
+            self.has_failed = True  # the next call creates a new session
             _OPEN.discard(self)
             raise
         loop_thread = self.process.thread
@@ -129,18 +151,19 @@ class Session:
         self._is_started = True
 
     async def close(self) -> None:
-        """Close it. Idempotent."""
+        """Close the async cluster. Idempotent."""
         try:
             await self.cluster.close()
-        finally:  # not before: the end of the program has to wait for it
+        finally:  # stay listed until now, so that the program's exit waits for this close
             _OPEN.discard(self)
 
     def on_collected(self) -> None:
-        """Close it without waiting, because its cluster was garbage collected."""
+        """Close the session without waiting, because its blocking cluster was garbage collected."""
         thread.run_later(partial(self._close_collected, self.close))
 
     async def _close_collected(self, close: Callable[[], Awaitable[None]]) -> None:
-        await anyio.lowlevel.checkpoint()  # finalizers of the same collection may release first
+        # Let other finalizers of the same garbage collection release their grants first.
+        await anyio.lowlevel.checkpoint()
         claims = [one for one in self.requests() if isinstance(one, Claim)]
         held = dict.fromkeys(one.title for one in claims if one.is_relied_on and one.is_held)
         if held and not self.is_closed:
@@ -153,21 +176,21 @@ class Session:
         await close()
 
     def requests(self) -> list[Request]:
-        """Return the open requests that its calls have made."""
+        """Return the session's open requests, such as claims and watches."""
         return self.cluster.client.requests.all() if self.is_started else []
 
 
 _OPEN: set[Session] = set()
-"""Those that run; they are closed when the program ends."""
+"""The sessions that are starting or running. They are closed when the program exits."""
 
 
 def open_sessions() -> list[Session]:
-    """Return those of this process that run. In the event loop."""
+    """Return this process's starting and running sessions. Call this in the event loop."""
     return [session for session in _OPEN if session.process is thread.this_process()]
 
 
 async def _close_together(sessions: list[Session]) -> None:
-    """Close the sessions of one cluster, after the holders of all have ended."""
+    """Stop the code that holds grants in any of a cluster's sessions, and then close them all."""
     clients = [client for session in sessions for client in session.own_clients]
     closing = Closing(
         lambda: [one for session in sessions for one in session.requests()],
@@ -184,7 +207,10 @@ async def _close_together(sessions: list[Session]) -> None:
 
 
 async def close_all() -> None:
-    """Close every cluster that runs in this process. A job or a cleanup may use any of them."""
+    """Close every blocking cluster in this process.
+
+    Jobs and grant holders are stopped before any session closes, because they may use any cluster.
+    """
     await finish_jobs(worker_pools())
     closing = Closing(
         lambda: [one for session in open_sessions() for one in session.requests()],
@@ -197,17 +223,19 @@ async def close_all() -> None:
 
 
 def _on_collected(session: Session) -> None:
-    """Nobody has the cluster any more."""
+    """Handle the garbage collection of a blocking cluster, unless the session is a parent
+    process's.
+    """
     if session.process is thread.this_process():
         session.on_collected()
 
 
 _CLUSTERS: weakref.WeakSet[Any] = weakref.WeakSet()
-"""All that were opened in this process, and still are somewhere."""
+"""All blocking clusters that have not been garbage collected, including closed ones."""
 
 
 def embedded_clusters() -> list[Any]:
-    """Return those of this process that live in it."""
+    """Return the blocking clusters whose server is embedded in this process."""
     return [cluster for cluster in _CLUSTERS.copy() if cluster.session().cluster.is_embedded]
 
 
@@ -226,9 +254,9 @@ def _refuse_in_simulation() -> None:
 
 @internal("session", "run", "clean_up", "make")
 class ClusterBase:
-    """A cluster as threads use it: started by its first use, or by `with`.
+    """Base class of the blocking `Cluster`. Its session starts on first use, or on entering `with`.
 
-    In a fork it goes on with a session of its own, and leaves its parent's alone.
+    A forked child opens its own session, and never touches its parent's.
     """
 
     def __init__(
@@ -240,7 +268,9 @@ class ClusterBase:
         _refuse_in_simulation()
         self._siblings = weakref.WeakSet[Any]() if _siblings is None else _siblings
         self._mutex_client: ClusterBase | None = None
-        """On `shared://`, a second client whose session has the process lifetime."""
+        """The client for mutexes on `shared://`, whose session lasts as long as the process. None
+        until it is needed.
+        """
         self._session_type = _session_type
         self._adopt(cluster)
         _CLUSTERS.add(self)
@@ -265,9 +295,10 @@ class ClusterBase:
         return [one.session() for one in (self, self._mutex_client) if one is not None]
 
     def session(self) -> Session:
-        """Return the session of this process.
+        """Return the current session, after replacing one that was inherited or has become
+        unusable.
 
-        Raises UsageError in a fork of a process that has the cluster in its own memory.
+        Raises `UsageError` in a forked child if the cluster's server is embedded in the parent.
         """
         process, session = thread.this_process(), self._session
         if session.process is not process or session.must_be_replaced:
@@ -276,15 +307,18 @@ class ClusterBase:
                 if session.process is not process:
                     self._adopt(self._for_fork(session))
                 elif session.must_be_replaced:
-                    if session.has_failed:  # or each retry of the start would keep a client
+                    # Without this, the finalizers would keep one client alive for each failed
+                    # start.
+                    if session.has_failed:
                         self._finalizer.detach()
                     self._adopt(session.cluster.again())
-                    self._session.is_closed = session.is_closed  # it was closed while it started
+                    # `close()` may have been called during the failed start.
+                    self._session.is_closed = session.is_closed
         return self._session
 
     @property
     def _async(self) -> AsyncCluster:
-        """The counterpart, in this process."""
+        """The async cluster that this object wraps in the current process."""
         return self.session().cluster
 
     @staticmethod
@@ -320,9 +354,9 @@ class ClusterBase:
         return thread.run(perform, undo, is_interruptible=is_interruptible)
 
     def clean_up(self, function: Callable[[], Awaitable[object]]) -> None:
-        """Await `function()`, which gives something back, whatever was lost meanwhile.
+        """Await a release or other cleanup in the event loop, even if an enclosing grant is lost.
 
-        Where the garbage collector asks for it in the event loop's own thread, nothing waits.
+        A finalizer may call this in the loop's own thread. The cleanup is then only scheduled.
         """
         if thread.is_in_loop():
             thread.run_later(function)
@@ -330,7 +364,11 @@ class ClusterBase:
             self.run(function, is_interruptible=False)
 
     def make(self, function: Callable[[], R]) -> R:
-        """Call `function()`, which uses what the event loop owns, and does no I/O."""
+        """Call a function that uses the async client's state but does no I/O, and return its
+        result.
+
+        Once the cluster has started, the event loop owns that state, so the function runs there.
+        """
         return thread.evaluate(function) if self.session().is_started else function()
 
     def start(self) -> Self:
@@ -352,7 +390,7 @@ class ClusterBase:
         """
         process = thread.this_process()
         if self._session.process is not process and self._session.cluster.is_embedded:
-            return  # it is the parent's
+            return  # the embedded server belongs to the parent process
         if (pools := pools_of(self)) and not thread.is_in_loop():
             closers = self.session().closers
             closers.add(thread.this_caller())
@@ -361,7 +399,9 @@ class ClusterBase:
         with process.lock:
             sessions = self._sessions()
             is_in_use = any(session.is_started for session in sessions)
-            for session in sessions:  # a holder may yet start the other one, for its final write
+            # With two sessions of which one is in use, neither is marked closed yet: a grant holder
+            # may still have to start the other for its final write.
+            for session in sessions:
                 session.is_closed |= not is_in_use or len(sessions) == 1
         close = partial(_close_together, sessions) if sessions[1:] else sessions[0].close
         if thread.is_in_loop():  # the garbage collector has called this

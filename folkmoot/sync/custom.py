@@ -64,7 +64,9 @@ class _Custom(Proxy[Any]):
         if grants := obtain_all(cluster, thread_grant, perform):
             return grants[""]
         if isinstance(result, watch.Watch):
-            unused = [result]  # a callback that restarts after a fork needs another
+            # Use this watch first. A callback that restarts after a fork calls the method again for
+            # a new one.
+            unused = [result]
             return Watch(cluster, lambda: unused.pop() if unused else begin())
         if isinstance(result, guarded_grant.Guarded):
             guarded, result.is_told = result, True  # the wrapper warns if it is never entered
@@ -110,7 +112,7 @@ def _blocking_method(name: str, function: Callable[..., object]) -> Callable[...
         release_through(self, grant)
 
     blocking = release if function is grant_proxy.Held.release else method
-    blocking.__name__ = name  # by which a transaction and `wait_any` find the counterpart
+    blocking.__name__ = name  # transactions and `wait_any` find the async method by this name
     return blocking
 
 

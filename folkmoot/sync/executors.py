@@ -80,7 +80,8 @@ def _queued_calls(thread: Any) -> Iterator[Future[Any]]:
         return
     module, attributes = sys.modules[THREADS], vars(thread).copy()  # an ending thread deletes some
     if attributes.get("_target") is module._worker and not module._threads_queues[thread].empty():
-        # The queue cannot be read, so a call at its end stands in for its contents.
+        # The executor's queue cannot be inspected, so submit a no-op. Once that has run, all
+        # earlier calls have left the queue.
         with suppress(RuntimeError):
             if (executor := attributes["_args"][0]()) is not None:
                 yield module.ThreadPoolExecutor.submit(executor, int)

@@ -33,18 +33,26 @@ from folkmoot.sync.runtime.host import is_own_thread
 from folkmoot.sync.runtime.process import Process, this_process
 
 RESUME_AFTER_PUT_S = 0.1
-"""If the exit handlers still run this long after one has enqueued a job, its worker resumes."""
+"""The delay before a paused worker resumes after an exit handler has enqueued a job for it. If the
+handlers finish sooner, the job does not start.
+"""
 RESUME_AFTER_S = 3.0
-"""If they run this long, workers resume anyway: a handler may be waiting for an earlier job."""
+"""Paused workers resume if the exit handlers run for this long, because a handler may be waiting
+for a job that was enqueued earlier.
+"""
 UNLIMITED_GRACE_S = 60.0
-"""The exit handlers wait this long for a job with `grace=None`, which may be waiting for them."""
+"""The longest that a job with `grace=None` delays the exit handlers. There is a limit because the
+job may itself be waiting for an exit handler.
+"""
 
 _EXITING: set[Process] = set()
-"""The processes in which the steps have begun: this one, or those from which it was forked."""
+"""The processes that have started an `_Exit`. A forked child inherits its ancestors' entries."""
 
 
 class _Exit:
-    """The steps above, in one process."""
+    """One process's exit sequence: wait for the application, finish the jobs, and stop the
+    executors.
+    """
 
     def __init__(self) -> None:
         self._process = this_process()
@@ -78,7 +86,8 @@ class _Exit:
         def is_needed() -> bool:
             if getattr(pool.source, "name", None) in self._written:
                 return True
-            # An abandoned job that is stuck in an executor also delays the exit.
+            # A slow exit need not mean that a handler awaits a job. Do not resume if the cause may
+            # be an abandoned job that is stuck in an executor's thread.
             return real_time.monotonic() >= due and not (pool.has_abandoned_jobs and _non_daemons())
 
         await wait_while(lambda: not (pool.is_closed or is_needed()), None)
@@ -99,7 +108,10 @@ def prepare() -> None:
 
 
 def _begin() -> bool:
-    """Start the steps if there are workers. Return whether they will shut the executors down."""
+    """Start the exit sequence once, if this process has workers.
+
+    Returns whether the sequence has started, in which case it will shut the executors down itself.
+    """
     process = this_process()
     if process not in _EXITING and worker_pools():
         with suppress(RuntimeError):  # a thread limit, or Python 3.12.0 to 3.12.2
@@ -120,7 +132,9 @@ def _wait_for_application() -> None:
 
     while True:
         while found := ordinary():
-            found[0].join(0.5)  # an executor registers a thread only after starting it
+            # Use a timeout, since this may turn out to be an executor's thread: an executor
+            # registers a thread only after starting it.
+            found[0].join(0.5)
         executors.wait_for_calls(list(filter(executors.owns, _non_daemons())))
         if not ordinary():
             return

@@ -1,4 +1,4 @@
-"""Handing over, as threads do it."""
+"""The blocking forms of `Cluster.hand_over()` and `Cluster.take_over()`."""
 
 from __future__ import annotations
 
@@ -16,13 +16,17 @@ class HandOver:
 
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster
-        cluster._client_for_mutexes()  # noqa: SLF001 - a later mutex() must not open a new one
+        # Create the client for mutexes now, or a later `mutex()` would open one that the hand-over
+        # misses.
+        cluster._client_for_mutexes()  # noqa: SLF001
         self._sessions = cluster._sessions()  # noqa: SLF001
         first, *others = (session.cluster.client for session in self._sessions)
         self._async = hand_over.HandOver(first, within, timeout, others)
 
     def __enter__(self) -> str:
-        """End the code that is guarded, and offer what it held; return the offer."""
+        """Stop the code that runs under grants, and return an offer of those grants for a
+        successor.
+        """
 
         async def enter() -> str:
             for session in self._sessions:
@@ -38,14 +42,16 @@ class HandOver:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Close the cluster. Where the body has failed, all is given back."""
+        """Close the cluster. If the block raised, release the grants instead of handing them
+        over.
+        """
         self._cluster.clean_up(lambda: self._async.__aexit__(kind, error, trace))
 
 
 def take_over(
     cluster: ClusterBase, offer: str, within: Duration, timeout: Duration | None
 ) -> list[str]:
-    """Take what was offered, and give any mutexes to the client that will acquire them."""
+    """Take over the grants in an offer. Mutexes go to the client that `cluster.mutex()` uses."""
     has_mutexes = len(hand_over.parse_offer(offer)) > 1
     successor = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
 

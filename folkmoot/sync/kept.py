@@ -1,4 +1,4 @@
-"""What a process keeps on the servers while a body runs, as threads use it."""
+"""Blocking group memberships and service registrations, which are both ephemeral entries."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ V = TypeVar("V")
 
 @instead({"async with": "with ... as me:", "await": "with ... as me:"})
 class Kept(Generic[K]):
-    """A value under a name of its own, while its body runs: to be entered with `with`."""
+    """A named entry in a group or registry. `with` adds the entry, and removes it on exit."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[], K]) -> None:
         self._cluster = cluster
@@ -32,12 +32,14 @@ class Kept(Generic[K]):
 
     @property
     def name(self) -> str:
-        """The name under which it is listed. A generated name is available after entering."""
+        """The name under which the entry is listed. A generated name is available after
+        entering.
+        """
         return self._async.name
 
     @property
     def is_listed(self) -> bool:
-        """Whether other clients can see it, as far as this client knows.
+        """Whether other clients can see the entry, as far as this client knows.
 
         After session expiry it is false until the client has rejoined, which requires the name to
         be free. With a lease, it is false once the lease may have expired.
@@ -75,7 +77,7 @@ class Kept(Generic[K]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._process is this_process():  # a fork holds nothing of its parent's
+        if self._process is this_process():  # a forked child must not remove its parent's entry
             self._cluster.clean_up(lambda: self._async.__aexit__(None, None, None))
 
     def __repr__(self) -> str:

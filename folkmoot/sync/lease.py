@@ -59,15 +59,17 @@ class Lease:
         self._counterpart = cluster.run(get)
         self._session = cluster.session()
         self._grant: Grant | None = None
-        """The grant behind its `with` block."""
+        """The grant that represents the latest `with lease:` block."""
         self._lost: tuple[object, Lost] | None = None
-        """The event of `lost`, and the process that it belongs to."""
+        """The process that created the `lost` event, and that event. None until it is needed."""
         self._with_callbacks: set[Lost] = set()
-        """Events that must outlive this object. Their claims keep the set alive."""
+        """The `lost` events that have callbacks, which must fire even if this object is garbage
+        collected. The claims that watch the lease keep this set alive.
+        """
 
     @property
     def _async(self) -> _lease.Lease:
-        """The counterpart in this process. A forked child continues with its own client."""
+        """The async lease. It is rebound when the cluster has a new session, as after a fork."""
         session = self._cluster.session()
         if session is not self._session:
             if not session.is_started:
@@ -95,12 +97,12 @@ class Lease:
 
     @property
     def label(self) -> str:
-        """The label that it was created with."""
+        """The label that the lease was created with."""
         return self._counterpart.label
 
     @property
     def remaining(self) -> float:
-        """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
+        """Seconds for which the lease cannot expire, as far as this client knows. Does no I/O."""
         return self._counterpart.remaining
 
     @property
@@ -199,7 +201,9 @@ class Lease:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._grant is not None and self._grant.is_entered:  # a fork leaves it to its parent
+        # In a forked child the grant does not count as entered, so only the parent revokes the
+        # lease.
+        if self._grant is not None and self._grant.is_entered:
             self._grant.__exit__(kind, error, trace)
 
     def __reduce__(self) -> NoReturn:
@@ -215,7 +219,7 @@ def _set(event: ref[Lost], _keep_alive: object) -> None:
 
 
 def _stop_watching(watch: ref[Claim], process: object) -> None:
-    """Drop the claim behind a `lost` event that was garbage collected."""
+    """Stop watching a lease, because its `lost` event was garbage collected."""
 
     async def drop() -> None:
         if (claim := watch()) is not None:
@@ -226,10 +230,12 @@ def _stop_watching(watch: ref[Claim], process: object) -> None:
 
 
 def async_argument(value: Any) -> Any:
-    """Return the counterpart of a proxy, grant or lease, and any other argument unchanged."""
+    """Return the async form of a blocking proxy, grant or lease, and any other value unchanged."""
     return value._async if isinstance(value, Proxy | Grant | Lease) else value  # noqa: SLF001
 
 
 def async_lease(lease: Any) -> Any:
-    """Return the counterpart of a `lease=` argument. Anything else is refused in the event loop."""
-    return lease._async if isinstance(lease, Lease) else lease  # noqa: SLF001 - of this module
+    """Return the async form of a blocking lease. Any other value is returned unchanged, for the
+    async method to validate.
+    """
+    return lease._async if isinstance(lease, Lease) else lease  # noqa: SLF001

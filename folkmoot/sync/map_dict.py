@@ -18,7 +18,9 @@ _ABSENT: Any = object()
 
 
 class _Map(Protocol[V]):
-    """The part of the generated `Map` that is needed here. That module imports this one."""
+    """The methods of the blocking `Map` that `MapDict` uses. Importing `Map` would create a
+    cycle.
+    """
 
     def get(self, key: str, default: V) -> V: ...
     def contains(self, key: str) -> bool: ...
@@ -238,5 +240,5 @@ def _contents(source: Any) -> dict[str, Any]:
 
 
 def _is_key(key: object) -> TypeGuard[str]:
-    """Return whether a map can have this key. Like a dict, it reports any other as absent."""
+    """Return whether `key` is a string or a string enum. Lookups treat any other key as absent."""
     return isinstance(key, str) or (isinstance(key, Enum) and isinstance(key.value, str))

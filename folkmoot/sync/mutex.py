@@ -1,8 +1,8 @@
 """`cluster.mutex()`: a distributed lock with the interface of `threading.Lock` or `RLock`.
 
-The threads of a process first take a local gate, so at most one of them holds or awaits the grant.
-They therefore exclude each other even after the grant is lost, and a late `release()` cannot end
-the grant of another thread.
+The threads of a process first take a local lock, the *gate*, so at most one of them holds or awaits
+the cluster's grant. They therefore exclude each other even after the grant is lost, and a late
+`release()` cannot end the grant of another thread.
 """
 
 from __future__ import annotations
@@ -76,11 +76,15 @@ class Mutex:
         self._is_reentrant = is_reentrant
         self._gates: dict[Process, Gate] = {}
         self._unrestored: dict[object, Hold] = {}
-        """By caller, the empty holds that a failed `Condition.wait()` has left to be released."""
+        """A placeholder hold for each thread whose `Condition.wait()` failed to reacquire the
+        mutex. The thread's later `release()` consumes the placeholder.
+        """
         self._copies: WeakSet[ClusterWithMutexes] = WeakSet()
-        """The open copies of the cluster that it was unpickled with."""
+        """The open copies of the cluster with which this mutex was unpickled."""
         self._copy_count = 0
-        """Also counts those that were garbage collected, whose jobs may still use the mutex."""
+        """The number of cluster copies that have not been closed. Unlike `_copies`, it includes
+        copies that were garbage collected, because their jobs may still use the mutex.
+        """
 
     @property
     def name(self) -> str:
@@ -133,7 +137,8 @@ class Mutex:
         try:
             plan = self._plan_release()  # changes nothing, so it can be repeated below
             self._release(plan[0], None)
-        except BaseException:  # from a signal handler, perhaps: the event loop then releases
+        except BaseException:
+            # A signal handler may have interrupted the release, so let the event loop finish it.
             hold, depth = plan or self._plan_release()
             if hold is not None:
                 self._unwind(hold, depth)
@@ -196,8 +201,8 @@ class Mutex:
         try:
             self._acquire(hold, None)
         except BaseException:
-            # The caller will still release. That must neither hide this error nor end the hold of
-            # another thread, so it gets an empty hold.
+            # The caller will still call `release()`. That call must neither hide this error nor
+            # release another thread's hold, so give the caller a placeholder without a grant.
             hold = self._unrestored[this_caller()] = Hold(self._gate())
             hold.owner = this_caller()
             raise
@@ -211,7 +216,9 @@ class Mutex:
         return self._gates.get(process) or self._gates.setdefault(process, Gate())
 
     def _own_hold(self) -> Hold | None:
-        """Return the caller's hold, if any."""
+        """Return this process's current hold, if any. A reentrant mutex returns it only to its
+        owner.
+        """
         hold = self._gate().hold
         is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
         return None if is_foreign else hold
@@ -220,7 +227,9 @@ class Mutex:
         hold = self._own_hold()
         if self._unrestored and (hold is None or hold.owner is not this_caller()):
             hold = self._unrestored.get(this_caller(), hold)
-        # A finalizer acts for the owner, but leaves a running `with` block its own acquisition.
+        # A finalizer in the event loop's thread may release on behalf of the owning thread. Unless
+        # the finalizer is exiting a `with` block, it must not release the acquisition of the
+        # outermost `with`.
         if hold is None and is_in_loop() and (other := self._gate().hold):
             hold = other if ends_block or other.depth > other.is_block else None
         return hold
@@ -231,7 +240,7 @@ class Mutex:
         return hold, 0 if hold is None else max(hold.depth - 1, 0)
 
     def _is_held_by_parent(self) -> bool:
-        """Return whether it was held when this process was forked."""
+        """Return whether an ancestor process held the mutex when it forked."""
         return any(gate.hold for gate in self._gates.values() if gate is not self._gate())
 
     def _unmatched_release(self) -> RuntimeError:
@@ -253,7 +262,8 @@ class Mutex:
                 hold.grant.__enter__()
             else:
                 hold.grant.enter_mutex(is_transferable=not self._is_reentrant)
-                if self._unrestored:  # the caller has restored it by itself
+                # A new acquisition replaces any placeholder from a failed `Condition.wait()`.
+                if self._unrestored:
                     self._unrestored.pop(this_caller(), None)
             hold.owner, hold.depth, self._gate().hold = this_caller(), 1, hold
             _HELD.add(self)
@@ -263,7 +273,9 @@ class Mutex:
         return True
 
     def _check_leaving(self) -> None:
-        """Treat a thread at the gate like any waiter during a close or hand-over."""
+        """During a close or hand-over, pause or fail a thread that waits for the local lock, just
+        as if it were waiting in the cluster's queue.
+        """
         cluster = self._lock.cluster
         client = cluster.session().cluster.client
         if (leaving := client.leaving) is not None and not leaving.has_ended:
@@ -285,7 +297,8 @@ class Mutex:
             except SessionExpired:
                 continue  # nothing is held, so the next session can ask again
             except (ClosedError, SessionClosed):
-                if lock is self._lock:  # otherwise it has moved to another copy of the cluster
+                # Retry only if the mutex has moved to another copy of the cluster meanwhile.
+                if lock is self._lock:
                     raise
 
     def _release(self, hold: Hold | None, error: BaseException | None) -> None:
@@ -301,7 +314,10 @@ class Mutex:
             raise hold.loss
 
     def _leave(self, hold: Hold, error: BaseException | None) -> None:
-        """Release the grant and then the gate. Raises LockLost if the grant was lost."""
+        """Release the cluster's grant and then the local lock.
+
+        Raises `LockLost` if the grant was lost, unless `error` takes precedence.
+        """
         grant = hold.grant
         try:
             self._forget(hold)
@@ -328,7 +344,8 @@ class Mutex:
         elif self._unrestored and self._unrestored.get(hold.owner) is hold:
             del self._unrestored[hold.owner]
 
-    # One object stands for all unpickled copies, so it lasts until their last cluster is closed.
+    # All unpickled copies of a mutex in a process are one object, which must keep working until the
+    # last of their clusters is closed.
 
     def _add_copy(self, cluster: ClusterWithMutexes) -> None:
         if cluster not in self._copies:
@@ -336,7 +353,11 @@ class Mutex:
             self._copy_count += 1
 
     def _remove_copy(self, cluster: ClusterWithMutexes) -> None:
-        """Move it and its grant to another copy, if the one that is about to close has them."""
+        """Forget a copy of the cluster that is about to close.
+
+        If the mutex uses that copy and others remain unclosed, move the mutex and any grant to
+        another copy.
+        """
         with this_process().lock:
             self._copy_count -= cluster in self._copies
             self._copies.discard(cluster)
@@ -423,7 +444,7 @@ class ClusterWithMutexes(ClusterBase):
                     mutexes = list(_BY_DESCRIPTION.values())
                 with suppress(ClosedError):  # the program has ended
                     for mutex in mutexes:
-                        mutex._remove_copy(self)  # noqa: SLF001 - of this module
+                        mutex._remove_copy(self)  # noqa: SLF001
         finally:
             super().close()
 
@@ -441,7 +462,7 @@ def _unpickled(cluster: ClusterWithMutexes, name: str, reentrant: bool) -> Mutex
     mutex = cluster.mutex(name, reentrant)
     with this_process().lock:
         mutex = _representative(mutex)
-        mutex._add_copy(cluster)  # noqa: SLF001 - of this module
+        mutex._add_copy(cluster)  # noqa: SLF001
         return mutex
 
 
@@ -449,11 +470,12 @@ _BY_DESCRIPTION: WeakValueDictionary[object, Mutex] = WeakValueDictionary()
 
 
 def _representative(mutex: Mutex) -> Mutex:
-    """Return the object that stands for all copies of a mutex in this process.
+    """Return the single object that represents all copies of a mutex in this process.
 
-    A pool unpickles its arguments for each job, and one job may release what another acquired.
+    A process pool unpickles its arguments for each job, and one job may release a mutex that
+    another job acquired.
     """
-    cluster = mutex._cluster._session.cluster  # noqa: SLF001 - of this module
+    cluster = mutex._cluster._session.cluster  # noqa: SLF001
     if cluster.is_embedded:
         return mutex
     key = cluster._description(), mutex.name, mutex._is_reentrant  # noqa: SLF001

@@ -1,7 +1,7 @@
-"""The local half of a mutex: the gate between the threads of a process, and its ownership.
+"""The process-local part of a mutex: a lock between threads (`Gate`) and its ownership (`Hold`).
 
-A signal handler can raise between any two lines here. Each change is therefore one call into C, or
-can be repeated.
+A signal handler can raise between any two lines here. Each state change is therefore either a
+single call into C, or safe to repeat.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.runtime.host import Caller
 
 LONG_WAIT_S = 30.0
-"""A wait at the gate is logged after this time, because the cluster cannot list it."""
+"""A wait for another thread of this process is logged after this time, because the cluster's list
+of waiters does not show it.
+"""
 _SLICE_S = 0.5
 
 
@@ -30,14 +32,18 @@ class Hold:
         self._gate = gate
         self.owner: Caller | None = None
         self.is_block = False
-        """Whether a `with` statement began it. Only then does a loss interrupt other calls."""
+        """Whether the outermost acquisition was a `with` statement. Only then does losing the lock
+        interrupt the thread's other calls.
+        """
         self.depth = 0
         self.grant: Grant | None = None
         self.loss: GrantLost | None = None
         """A loss that `Condition.wait()` found, to be raised by the last release."""
         self._has_gate: list[bool] = []
         self._opener: Iterator[None] = iter(())
-        """Opens the gate at most once."""
+        """An iterator whose only step releases the local lock, so that a repeated release does
+        nothing.
+        """
         self._counting = RLock()
         """Protects `depth` from a finalizer that releases in the event loop's thread."""
 
@@ -49,7 +55,10 @@ class Hold:
             return self.depth
 
     def reenter(self) -> bool:
-        """Acquire it once more, unless it has ended. Raises LockLost."""
+        """Add a reentrant acquisition. Return False if the hold has already been released.
+
+        Raises `LockLost` if the grant was lost.
+        """
         try:
             if (grant := self.grant) is not None:
                 grant.check()
@@ -59,7 +68,10 @@ class Hold:
         return self.count(1) > 0
 
     def take_gate(self, timeout_s: float) -> bool:
-        """Try to take the gate within this time."""
+        """Try to acquire the local lock within the timeout, and return whether that succeeded.
+
+        One C call both acquires the lock and records the result, so Ctrl-C cannot separate the two.
+        """
         lock = self._gate.lock
         self._has_gate = []
         self._opener = map(call, [lock.release])
@@ -67,7 +79,7 @@ class Hold:
         return self._has_gate[0]
 
     def wait_at_gate(self, name: str, deadline: float | None, check: Callable[[], None]) -> bool:
-        """Wait for the gate until the deadline, and call `check` at intervals."""
+        """Wait for the local lock, calling `check` at intervals. Return False at the deadline."""
         log_at = real_time.monotonic() + LONG_WAIT_S
         while (left_s := (deadline or math.inf) - real_time.monotonic()) > 0:
             if self.take_gate(min(left_s, _SLICE_S)):
@@ -84,7 +96,7 @@ class Hold:
         return False
 
     def open_gate(self) -> None:
-        """Let the next thread in, if this hold has the gate. Idempotent."""
+        """Release the local lock, if this hold has acquired it. Idempotent."""
         if any(self._has_gate):
             next(self._opener, None)
 

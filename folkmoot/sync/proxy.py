@@ -1,7 +1,7 @@
-"""What the classes of `folkmoot.sync` stand on: each has an asynchronous COUNTERPART, which does
-the work in the event loop's thread (`thread.py`).
+"""Base classes of blocking resources (`Proxy`) and iterators (`Reader`).
 
-`generated.py` has the classes themselves, made from the asynchronous ones.
+Each object wraps an async *counterpart*, which does the work in the background event loop.
+`generated.py` has the subclasses for the built-in primitives.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ T = TypeVar("T")
 logger = loggers.general
 
 RESPONSE_WAIT_S = 1.0
-"""So long a reader with a shorter timeout waits for the answer to a question of its own."""
+"""How long `Reader.get()` may wait for the response to a query, even if its timeout is shorter."""
 
 
 def queue_call(cluster: ClusterBase, function: Callable[[], Awaitable[R]]) -> R:
@@ -64,8 +64,10 @@ def queue_call(cluster: ClusterBase, function: Callable[[], Awaitable[R]]) -> R:
 
 
 def enter(cluster: ClusterBase, entered: object, counterpart: Any) -> None:
-    """Enter the counterpart for `with entered`, whose `__exit__` is `watched`. It is left wherever
-    Ctrl-C strikes.
+    """Enter the async context manager `counterpart` on behalf of `with entered:`.
+
+    The counterpart is exited again even if Ctrl-C interrupts the entry or the exit. For that,
+    `entered.__exit__` must be decorated with `watched`.
     """
 
     async def leave(_: object = None) -> None:
@@ -77,7 +79,7 @@ def enter(cluster: ClusterBase, entered: object, counterpart: Any) -> None:
 
 
 class Proxy(Generic[A]):
-    """One resource, as its type is used. Any number of threads may share it."""
+    """A blocking proxy for one named resource. Any number of threads may share it."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], A]) -> None:
         self._cluster = cluster
@@ -94,18 +96,22 @@ class Proxy(Generic[A]):
         self._session = session
 
     def _create(self, session: Session) -> A:
-        """Return a new counterpart. Any thread may create a built-in one."""
+        """Create the async proxy in the calling thread, which is safe for the built-in types."""
         return self._make(session.cluster)
 
     def _borrow(self) -> Loan | None:
-        """Return the loan of its session, if the calling code may use one now."""
+        """Return the loan of the session's socket, or None if this call must use the event loop."""
         session, methods = self._session, self._direct_methods
         if methods is None or session.lane is None or methods.are_patched():
             return None
         return borrow(session.lane, session.process)
 
     def _run_method(self, method: Callable[[A], Awaitable[R]], *, is_simple: bool = True) -> R:
-        """Await a method of the counterpart, on the direct path if it is a single operation."""
+        """Run a method of the async proxy, and return its result.
+
+        `is_simple` says that the method sends exactly one operation. It then runs in the calling
+        thread if the session's socket can be borrowed, and otherwise in the event loop.
+        """
         if (process := self._session.process).written_at_exit is not None:
             process.note_write(self.name)
         if is_simple and (loan := self._borrow()) is not None:
@@ -120,7 +126,7 @@ class Proxy(Generic[A]):
 
     @property
     def _async(self) -> A:
-        """The counterpart, in the session of this process."""
+        """The async proxy. It is recreated when the cluster has a new session, as after a fork."""
         session = self._cluster.session()
         if session is not self._session:
             self._bind(session)
@@ -134,7 +140,7 @@ class Proxy(Generic[A]):
 
     @property
     def cluster(self) -> Any:
-        """The cluster that it belongs to."""
+        """The cluster that this proxy belongs to."""
         return self._cluster
 
     def __repr__(self) -> str:
@@ -144,14 +150,14 @@ class Proxy(Generic[A]):
         return type(self), (self._cluster, recipe_of(self._counterpart, self._session.cluster))
 
     def _owning(self, owned: bool) -> bool:
-        """Pass on a write's `owned` argument."""
+        """Return `owned` unchanged. If it is true, first record that the session will own data."""
         if owned:
             self._cluster.session().note_session_state()
         return owned
 
     def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
         """Return the blocking form of a custom proxy whose first argument is this object."""
-        return self._cluster._blocking_proxy(kind, args, options)  # noqa: SLF001 - of this module
+        return self._cluster._blocking_proxy(kind, args, options)  # noqa: SLF001
 
 
 @instead(
@@ -162,7 +168,10 @@ class Proxy(Generic[A]):
     }
 )
 class Reader(Generic[A, T]):
-    """An iterator over what happens, to be entered with `with`. One thread reads at a time."""
+    """A blocking iterator over events or messages. Enter it with `with` before reading.
+
+    Only one thread can read at a time.
+    """
 
     def __init__(self, cluster: ClusterBase, make: Callable[[], A]) -> None:
         self._cluster = cluster
@@ -171,9 +180,11 @@ class Reader(Generic[A, T]):
         self._async = cluster.make(make)
         self._process = thread.this_process()
         self._buffered: tuple[T] | None = None
-        """What was read, until the thread has it: Ctrl-C must not lose it on the way."""
+        """An item that the event loop has read but the thread has not taken yet. If Ctrl-C
+        interrupts the wait, the next read returns this item.
+        """
         self._reading: tuple[thread.Call[Any], asyncio.Event] | None = None
-        """The read that is under way, and what is set when it has ended."""
+        """The call that is currently reading, and an event that is set when it ends."""
         self._is_entered = False
 
     def __enter__(self) -> Self:
@@ -193,7 +204,8 @@ class Reader(Generic[A, T]):
     def close(self) -> None:
         """Close the reader from any thread, and end any iteration. Idempotent."""
         reader: Any = self._async
-        if self._process is thread.this_process():  # a fork holds nothing of its parent's
+        # A forked child must not close its parent's reader.
+        if self._process is thread.this_process():
             self._cluster.clean_up(lambda: reader.__aexit__(None, None, None))
 
     def __iter__(self) -> Self:
@@ -231,7 +243,9 @@ class Reader(Generic[A, T]):
             try:
                 async with limit:
                     await self._read()
-            except TimeoutError:  # here, as in the thread it may come from a signal's handler
+            except TimeoutError:
+                # Convert the error in the event loop. In the calling thread, a `TimeoutError` could
+                # also come from a signal handler.
                 if not limit.expired():
                     raise
                 raise OperationTimeout(f"{self!r}: nothing arrived within the timeout") from None
@@ -248,18 +262,22 @@ class Reader(Generic[A, T]):
         return buffered[0]
 
     async def _time_out(self, limit: asyncio.Timeout, timeout_s: float) -> None:
-        """End a read, but not amid its question: one that polls would never hear the answer."""
+        """Expire `limit` after the timeout, but first let a query in flight finish.
+
+        Otherwise a caller that polls with a short timeout would never receive a response. The
+        extension ends `RESPONSE_WAIT_S` after the read began.
+        """
         reader: Any = self._async
         await asyncio.sleep(timeout_s)
         with anyio.move_on_after(RESPONSE_WAIT_S - timeout_s):
-            while reader._is_asking:  # noqa: ASYNC110, SLF001 - its other half
+            while reader._is_asking:  # noqa: ASYNC110, SLF001
                 await asyncio.sleep(0.001)
         limit.reschedule(0)
 
     async def _read(self) -> None:
         if not self._is_entered:
             raise UsageError(f"{self!r}: enter it first, with `with ... as items:`")
-        # One that Ctrl-C has interrupted goes on for a moment, and may still get something.
+        # A read that Ctrl-C interrupted keeps running for a moment, and may still buffer an item.
         while self._reading is not None and self._reading[0].is_abandoned:
             await self._reading[1].wait()
         if self._buffered is not None:
@@ -268,7 +286,7 @@ class Reader(Generic[A, T]):
         this_read = thread.present_call(), asyncio.Event()
         self._reading = (
             self._reading or this_read
-        )  # beside another thread's, the counterpart refuses it
+        )  # if another thread is reading, keep its record: the async reader will reject this read
         try:
             self._buffered = (self._item(await reader.__anext__()),)
         finally:
@@ -277,11 +295,11 @@ class Reader(Generic[A, T]):
             this_read[1].set()
 
     def _continuation(self, revision: int) -> A:
-        """Return a new counterpart for a forked child, whose parent has read up to `revision`."""
+        """Return a new async reader for a forked child, whose parent has read up to `revision`."""
         return self._cluster.make(self._make)
 
     def _item(self, item: Any) -> Any:
-        """Return what the thread gets for an item of the counterpart."""
+        """Convert an item of the async reader to its blocking form. Most items need no change."""
         return item
 
     def __repr__(self) -> str:

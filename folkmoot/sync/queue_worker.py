@@ -36,7 +36,11 @@ def call_job(
     *,
     if_undecodable: bool,
 ) -> Function:
-    """Adapt a function to the job loop. Its thread decodes, as a converter may use the cluster."""
+    """Wrap a blocking job function for the async job loop.
+
+    The job's value is decoded in the job's thread, because a converter may call the cluster. If
+    decoding fails, the function is called only if `if_undecodable` is true.
+    """
 
     def job(grant: Grant) -> None:
         if not is_undecodable(grant._async) or if_undecodable:
@@ -76,7 +80,9 @@ class Worker(Background[Pool]):
         self._function = call_job(proxy.cluster, function, kind, if_undecodable=False)
         super().__init__(proxy.cluster)
         self._needs_start = WORKER.allows_this_process()
-        """Whether to warn if it is dropped now."""
+        """Whether to warn that the worker was never started, if it is garbage collected
+        unclosed.
+        """
 
     @property
     def error(self) -> Exception | None:
@@ -85,7 +91,7 @@ class Worker(Background[Pool]):
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has stopped taking jobs. Some may still be running."""
+        """Whether the worker has stopped taking jobs. Some jobs may still be running."""
         if (run := self._run) is None:
             return self._is_closed
         return run.loop.is_closed or (run.loop.is_paused and run.loop.is_busy)
@@ -145,7 +151,8 @@ class Worker(Background[Pool]):
 
     def _new_loop(self) -> Pool:
         self._needs_start = False
-        if self._cluster.session().is_closed:  # which raises in a fork of an embedded cluster
+        # `session()` itself raises in a forked child if the cluster is embedded.
+        if self._cluster.session().is_closed:
             raise ClosedError(f"{self!r} cannot start, because its cluster is closed: open another")
         return Pool(self._proxy, self._cluster, self._limits, self._new_slot)
 

@@ -1,4 +1,4 @@
-"""Watches, subscriptions and their like, as threads read them."""
+"""Blocking iterators over watches, topic subscriptions, cursors and connection states."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class Messages(Reader[topic.Messages[V], TopicItem[V]], Generic[V]):
 
     def _continuation(self, revision: int) -> topic.Messages[V]:
         messages = super()._continuation(revision)
-        messages._reader.restart(revision)  # noqa: SLF001 - its counterpart
+        messages._reader.restart(revision)  # noqa: SLF001
         return messages
 
 
@@ -148,7 +148,8 @@ class Consumer(Reader[topic.Consumer[V], Delivery[V] | Resync[Gap]], Generic[V])
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self._block = Block(this_caller(), self._async, lambda: None)  # detects re-entry
+        # Record the block, so that entering the same cursor again inside it can be detected.
+        self._block = Block(this_caller(), self._async, lambda: None)
         self._process.blocks.enter(self._block)
         return self
 

@@ -1,4 +1,4 @@
-"""A resource of a type of the application's own, as threads use it."""
+"""The blocking handle for a resource of a custom state machine."""
 
 from __future__ import annotations
 

@@ -33,14 +33,14 @@ from folkmoot.sync.runtime.thread import Call, run
 from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0
-"""The end of the program waits so long for sessions to be closed; else they expire by themselves.
-"""
+"""How long the exit waits for the sessions to close. Any that are still open then expire later."""
 UNDO_WITHIN_S = 5.0
+"""How long the exit waits for the effects of cancelled calls to be undone."""
 
 
 def _end_with_multiprocessing() -> None:
-    """Have a worker of a pool close its sessions: it ends without Python's `atexit`."""
-    for package in ("multiprocessing", "billiard"):  # Celery's is the second
+    """Make a process pool's child close its sessions, although it ends without running `atexit`."""
+    for package in ("multiprocessing", "billiard"):  # billiard is Celery's fork of multiprocessing
         if f"{package}.util" in sys.modules:
             util: Any = import_module(f"{package}.util")  # another thread may still be loading it
             if hasattr(util, "Finalize") and hasattr(util, "register_after_fork"):
@@ -55,18 +55,22 @@ def _finalize_with(util: Any, package: str, process: Process) -> None:
 
 
 def _end_in_worker(package: str) -> None:
-    """Other processes call this, too, from an `atexit` function which may come before those of the
-    application. They have `_end` in its own turn, and so does a worker that was spawned.
+    """Close the sessions from a multiprocessing finalizer, but only in a forked child.
+
+    The main process and spawned children also run this finalizer, possibly before the application's
+    exit handlers. They close their sessions later, when `atexit` calls `_end`.
     """
     module: Any = sys.modules[package]
-    is_worker = module.current_process()._parent_pid is not None  # noqa: SLF001 - both have it
+    is_worker = module.current_process()._parent_pid is not None  # noqa: SLF001
     if is_worker and module.get_start_method(allow_none=True) != "spawn":
         _end_after_threads()
 
 
 def _end_after_threads() -> None:
-    """Unlike `atexit`, multiprocessing calls this BEFORE it waits for the threads that are no
-    daemons. Some end only once it does (those of an executor), so another thread waits for them.
+    """Close the sessions once all other non-daemon threads have ended.
+
+    multiprocessing runs its finalizers before it joins those threads, and an executor's threads end
+    only at that later step. Waiting here would deadlock, so a new thread waits instead.
     """
 
     def others() -> list[threading.Thread]:
@@ -99,9 +103,11 @@ def _end_with_last_thread() -> None:
         ]
 
     def is_running(thread: threading.Thread) -> bool:
-        if not isinstance(thread, threading._DummyThread):  # noqa: SLF001 - those stay listed
+        # Only a dummy thread, one that `threading` did not start, stays listed after it ends.
+        if not isinstance(thread, threading._DummyThread):  # noqa: SLF001
             return True
-        is_greenlet = native.gevent_patches("threading")  # gevent does remove those that have ended
+        # gevent removes the dummy threads of greenlets that have ended.
+        is_greenlet = native.gevent_patches("threading")
         has_frame = thread.ident in sys._current_frames()  # noqa: SLF001
         return thread is threading.main_thread() and (is_greenlet or has_frame)
 
@@ -137,11 +143,13 @@ def _end() -> None:
         return  # a signal has ended Python's wait for the grace period
 
     async def finish() -> None:
-        await wait_while(_stop_workers, None)  # first, so that their jobs can work as usual
+        # Stop the workers first, while their running jobs can still use the cluster normally.
+        await wait_while(_stop_workers, None)
         await wait_while(lambda: thread.undoing > 0, UNDO_WITHIN_S)
         thread.is_ending = True
-        # Daemon threads work until the process is gone: closed now, the sessions would hand their
-        # locks to others too early. Left open, they expire after that.
+        # Daemon threads run until the process ends. Closing the sessions while one is in a critical
+        # section would pass its lock on too early. So if any holder does not stop, the sessions
+        # stay open, and expire after the process has ended.
         thread.is_closing = await _stop_holders()
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
@@ -164,10 +172,11 @@ def _stop_workers() -> bool:
 
 
 async def _stop_holders() -> bool:
-    """Stop the other threads that hold grants, and return whether all have left."""
+    """Ask the other threads that hold grants to stop, and return whether all did so in time."""
     deadline = real_time.monotonic() + shelter.CLEANUP_TIMEOUT_S
     late = await drain(_claims, EXIT, shelter.CLEANUP_TIMEOUT_S)
-    # A thread in a call cannot see `lost`. It is interrupted only now: the call may be a cleanup.
+    # A thread that is blocked in a call cannot see `lost`, so interrupt the call. This comes only
+    # after the wait above, because the call may be part of the thread's cleanup.
     blocked = [one for one in late if any(guard.is_in_call for guard in one.guards)]
     if await drain(lambda: blocked, CLOSE, 0):
         await wait_while(_still_held, LEAVE_WITHIN_S)

@@ -1,4 +1,4 @@
-"""Transactions of threads (see `folkmoot/api/transaction.py`)."""
+"""Blocking transactions. `folkmoot/api/transaction.py` has the implementation."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Transaction:
         self._cluster = cluster
         self._async = cluster.session().cluster.transaction(timeout=timeout)
         self._grants: list[Grant] = []
-        """Those of which it has an operation, such as `release`."""
+        """The grants that the transaction operates on, as in `t.do(task.release)`."""
 
     def do(self, operation: Callable[P, R], *args: P.args, **options: P.kwargs) -> Outcome[R]:
         """Add an operation: write `t.do(counter.add, 1)`, not `t.do(counter.add(1))`.
@@ -80,8 +80,8 @@ class Transaction:
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
-            raise self._async._not_a_method(operation)  # noqa: SLF001 - its counterpart
-        counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
+            raise self._async._not_a_method(operation)  # noqa: SLF001
+        counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001
         async_options = {name: async_argument(value) for name, value in options.items()}
         if options.get("owned"):
             self._cluster.session().note_session_state()

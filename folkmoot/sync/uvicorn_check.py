@@ -22,23 +22,28 @@ _SILENCED: set[Process] = set()
 
 
 def silence() -> None:
-    """Note that this process needs no warning, or no further one."""
+    """Suppress any further warning about uvicorn's shutdown in this process."""
     _SILENCED.add(this_process())
 
 
 def applies_to_caller() -> bool:
-    """Return False if the application itself appears to close the work that it starts now."""
+    """Return whether background work that starts now needs the check for uvicorn.
+
+    It does not if the application appears to close the work itself: the work starts during the ASGI
+    lifespan's startup, or the application has its own SIGTERM handler.
+    """
     if (server := _server()) is not None:
         is_in_lifespan = hasattr(server, "lifespan") and not server.started
         return not is_in_lifespan
-    # gunicorn resets its own handler in each of its uvicorn workers.
+    # A SIGTERM handler under gunicorn proves nothing, because its uvicorn workers reset it.
     return not callable(signal.getsignal(signal.SIGTERM)) or "gunicorn" in sys.modules
 
 
 async def warn_if_served(work: Loop) -> None:
     """Wait up to two minutes for uvicorn to serve, and then warn unless that was silenced."""
     for _ in range(_POLLS):
-        is_served = getattr(_server(), "started", False)  # read first: the lifespan precedes it
+        # Read this before `_SILENCED`: the lifespan silences the warning before serving starts.
+        is_served = getattr(_server(), "started", False)
         if work.is_closed or this_process() in _SILENCED:
             return
         if is_served:

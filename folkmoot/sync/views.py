@@ -33,7 +33,10 @@ _CONNECTORS: weakref.WeakSet[_Connector] = weakref.WeakSet()
 
 
 class _Connector:
-    """Opens one follower per process for a view, without keeping the view alive."""
+    """Connects a view to a `Follower`, which loads the contents and applies changes.
+
+    Each process gets its own follower. The connector does not keep the view alive.
+    """
 
     def __init__(self, view: View, cluster: ClusterBase, make: Callable[[], views.View]) -> None:
         self.cluster = cluster
@@ -47,7 +50,9 @@ class _Connector:
         _CONNECTORS.add(self)
 
     def defer(self) -> None:
-        """Route the view's reads through `follower()`."""
+        """Make the view's reads call `follower()`, which loads the view or raises if it is
+        closed.
+        """
         self._publish(Deferred(self._state))
 
     def follower(self) -> Follower:
@@ -78,7 +83,7 @@ class _Connector:
         self.defer()
 
     async def _join_load(self, process: Process) -> None:
-        """Concurrent first readers share one attempt, and therefore one timeout."""
+        """Load the view. Concurrent first readers share one attempt, and therefore one timeout."""
         if process in self._followers or self.is_closed:
             return
         task = self._loading.get(process)
@@ -97,7 +102,7 @@ class _Connector:
             del self._loading[process]
 
     async def _load(self, process: Process) -> None:
-        follower = self._make()._follower  # noqa: SLF001 - its counterpart
+        follower = self._make()._follower  # noqa: SLF001
         await follower.open()
         self._followers[process] = follower
         # uWSGI forks without running Python's hooks, so there each read checks the process ID.

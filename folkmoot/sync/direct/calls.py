@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from asyncio import _get_running_loop  # what `asyncio` offers to event loops
+from asyncio import _get_running_loop  # returns None, where the public function raises
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -44,14 +44,20 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 TIMEOUT_MIN_S = 0.05
-"""A call with a shorter timeout goes through the event loop, because a borrower waits longer."""
+"""A call with a shorter timeout goes through the event loop, because the direct path waits up to
+`REPLY_WAIT_MS` for a reply regardless of the timeout.
+"""
 
 
 def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> Loan | None:
-    """Return the loan if the calling code may use it now. Otherwise the loop knows what to do."""
+    """Return the loan of a session's socket, or None if this call must go through the event
+    loop.
+    """
     if lane is None:
         return None
-    loan = lane.loan  # first: if the loop changes anything that is checked below, it has ended
+    # Read the loan first. If the event loop then changes anything that is checked below, it has
+    # woken and ended this loan, so using the loan fails safely.
+    loan = lane.loan
     if loan is None:
         lane.want()
         return None
@@ -86,7 +92,9 @@ def may_call_directly(proxy: Any) -> bool:
 
 
 class _Write(Call[Any]):
-    """A command that a borrower builds. Unlike `Call`, it takes nothing from the client."""
+    """A command that is built in the calling thread. It skips `Call.__init__`, so that it does not
+    touch the client, which the event loop owns.
+    """
 
     __slots__ = ()
 
@@ -107,12 +115,17 @@ class DirectCall(Exchange):
         self.results = []
         self.resource = resource
         self.pending: Encoding | None = None
-        """How its values were encoded. `CodecState.pending` belongs to the event loop."""
+        """How this call's values were encoded. It replaces `CodecState.pending`, which only the
+        event loop may use.
+        """
         self._loan = loan
         self._read: tuple[bytes, Consistency, int] | None = None
 
     def run(self, method: Callable[[Any], Any], proxy: object) -> Any:
-        """Return the result of `await method(proxy)`. Raises NeedsLoop."""
+        """Run the coroutine `method(proxy)` to completion in this thread, and return its result.
+
+        Raises `NeedsLoop` if nothing was sent and the call has to be repeated in the event loop.
+        """
         outer = DIRECT_CALL.get()
         try:
             DIRECT_CALL.set(self)
@@ -172,7 +185,11 @@ class DirectCall(Exchange):
         return self._finish_in_loop(self._read_in_loop, timeout_s)
 
     def _check(self, timeout_s: float | None) -> float | None:
-        """Return the timeout that applies. Raises NeedsLoop for what only the loop handles."""
+        """Return the given timeout, or else the client's default.
+
+        Raises `NeedsLoop` if the resource was deleted, or the timeout is too short for the direct
+        path.
+        """
         assert not self.results, f"a direct call on {self.resource!r} sent a second operation"
         if timeout_s is None:
             timeout_s = self._loan.client.default_timeout_s
@@ -195,10 +212,10 @@ class DirectCall(Exchange):
 
         return thread.run(finish)
 
-    # In the event loop
+    # These methods run in the event loop.
 
     def adopt(self) -> Call[Any] | ReadCall:
-        """Return an ordinary operation with the bytes that were sent."""
+        """Return this request as an ordinary command or query, for the event loop to finish."""
         if self._read is None:
             self._operation.waiter = Waiter()
         else:
@@ -216,4 +233,4 @@ class DirectCall(Exchange):
         finally:
             if not call.done:
                 self.resource.client.core.reads.withdraw(call)
-                call.waiter.set_result(None)  # or it would stay among the timeouts
+                call.waiter.set_result(None)  # otherwise the client would keep tracking its timeout

@@ -25,11 +25,16 @@ UNUSED_LOANS_MAX = 3
 PAUSE_CALLS_MAX = 255
 """The most calls that go through the event loop before the direct path is tried again."""
 WORTHWHILE_OPERATIONS = 4
-"""A loan that has completed this many operations was worth one that the loop had to finish."""
+"""If a loan has completed this many operations, falling back to the event loop does not pause
+lending.
+"""
 
 
 class Lane:
-    """Decides when one client is lent. Any thread may change its counters, which are only hints."""
+    """Decides when to lend one client's socket to calling threads, and backs off if that is wasted.
+
+    Any thread may change the counters without a lock, because they affect only performance.
+    """
 
     def __init__(self, lender: Lender, client: SessionDriver[Any]) -> None:
         self.loan: Loan | None = None
@@ -40,7 +45,9 @@ class Lane:
         self._pause = self._pause_left = 0
 
     def want(self) -> None:
-        """Note a call that found no loan."""
+        """Ask for a loan when the event loop next sleeps. While lending is paused, only count the
+        call.
+        """
         if self._pause_left > 0:
             self._pause_left -= 1
         elif self not in self._lender.wanted:
@@ -48,7 +55,11 @@ class Lane:
             self._lender.wanted.add(self)
 
     def back_off(self) -> None:
-        """Note that lending was wasted: a call needed the event loop after all, or none came."""
+        """Record a wasted loan: a call needed the event loop after all, or no call came.
+
+        Repeated waste pauses lending for exponentially more calls. A loan that had already
+        completed `WORTHWHILE_OPERATIONS` resets the backoff instead.
+        """
         loan = self.loan
         if loan is not None and loan.progress[0] + loan.progress[1] >= WORTHWHILE_OPERATIONS:
             self._pause = 0
@@ -57,10 +68,12 @@ class Lane:
         if self._pause_left:
             self._lender.wanted.discard(self)
 
-    # In the event loop
+    # These methods run in the event loop.
 
     def lend(self) -> bool:
-        """Offer a loan if the client is idle, and return whether it is."""
+        """Lend the client's socket if the client is idle and eligible. Return whether it was
+        lent.
+        """
         client = self._client
         if self._loans_left <= 0 or not client.is_running:
             self._lender.wanted.discard(self)
@@ -74,7 +87,7 @@ class Lane:
             self._loans_left = 0
             self.back_off()
             return False
-        from folkmoot.sync.direct.loan import Loan, Socket  # it imports ctypes
+        from folkmoot.sync.direct.loan import Loan, Socket  # imported late: it loads ctypes
 
         if self._socket is None or self._socket.link is not link:
             assert isinstance(link, ProtocolLink), f"{link!r} has a descriptor"
@@ -83,7 +96,9 @@ class Lane:
         return True
 
     def take_back(self) -> None:
-        """End the loan."""
+        """End the loan, adjust the backoff, and let the client handle any work that has become
+        due.
+        """
         client, loan = self._client, self.loan
         assert loan is not None, f"{client!r} is not lent"
         try:
@@ -105,7 +120,9 @@ class Lane:
 
 
 def _needs_loop(client: SessionDriver[Any]) -> bool:
-    """Return whether an operation would have to consult or change more than the session."""
+    """Return whether the client is in a state that only the event loop can handle, such as an
+    unreported loss, an open transaction or a close.
+    """
     return bool(
         client.stopped_blocks
         or (client.unreported and client.unreported.is_any_pending)

@@ -5,8 +5,8 @@ CPython runs signal handlers, and raises asynchronous exceptions, only between b
 first and releases it last, so the lock is never held while the borrower runs Python code. The event
 loop ends the loan by taking that lock and keeping it, after which every step fails.
 
-    exchange    take the turn, publish the request, send it, wait for data, receive it
-    commit      replace the progress, withdraw the request, and offer the next turn
+    exchange    exclude other threads, publish the request, send it, wait for data, receive it
+    commit      record the new progress, clear the pending request, admit the next thread
 
 The socket is used through ctypes, because `select` and `socket` run signal handlers in the middle
 of an interrupted call, and report ordinary outcomes by raising.
@@ -35,9 +35,11 @@ if TYPE_CHECKING:
     from folkmoot.transport.protocol_link import ProtocolLink
 
 REPLY_WAIT_MS = 25
-"""How long a borrower waits for a reply before it leaves the request to the event loop."""
+"""How long a calling thread waits for a reply before it leaves the request to the event loop."""
 REPLY_BYTES_MAX = 64 << 10
-"""The event loop receives the rest of a longer reply."""
+"""The most bytes that a calling thread reads. The event loop receives the rest of a longer
+reply.
+"""
 
 Step = Callable[[], object]
 NO_STEP: Step = int
@@ -60,7 +62,9 @@ class Socket:
     ) -> None:
         self.link = link
         self.wakeup_fd = wakeup_fd
-        """An eventfd by which the event loop ends a borrower's wait."""
+        """An eventfd that the event loop writes to, to interrupt a thread that waits for a
+        reply.
+        """
         buffer = ctypes.create_string_buffer(REPLY_BYTES_MAX)
         entries = (_PollEntry * 2)(
             *(_PollEntry(one, select.POLLIN) for one in (descriptor, wakeup_fd))
@@ -70,7 +74,8 @@ class Socket:
         self.wait = partial(_poll, ctypes.byref(entries), ctypes.c_ulong(2), REPLY_WAIT_MS)
         size = ctypes.c_size_t(REPLY_BYTES_MAX)
         self.receive = partial(_recv, descriptor, ctypes.byref(buffer), size, 0)
-        # Without these, the reply would also wake the event loop.
+        # These suspend and restore the event loop's polling of the socket, so that a reply to the
+        # calling thread does not also wake the loop.
         self.mute = partial(epoll.modify, descriptor, 0)
         self.unmute = partial(epoll.modify, descriptor, select.EPOLLIN)
 
@@ -78,8 +83,10 @@ class Socket:
 class Loan:
     """An idle session that any thread may use, one at a time, until the event loop wakes.
 
-    - `_turns` holds the current progress as its only key, unless an exchange is pending.
-    - `claims` are held, but are not in the client's request table until the loan ends.
+    - `_turns` has the current `progress` as its only key, unless an exchange is pending. A thread
+      pops that key before it sends, which fails if another request has come first.
+    - `claims` are the locks that were acquired during the loan and are still held. They enter the
+      client's request table only when the loan ends.
     """
 
     def __init__(self, client: SessionDriver[Any], sock: Socket) -> None:
@@ -88,19 +95,22 @@ class Loan:
         self.progress = self.session.start
         self.pending: Exchange | None = None
         self.was_adopted = False
-        """Whether it ended with a pending exchange, which the event loop then adopted."""
+        """Whether the loan ended with an unfinished request, which the event loop then took
+        over.
+        """
         self.claims: dict[Claim, None] = {}
         self._socket = sock
         self._turns = {self.progress: True}
         self._lock = lock = _thread.RLock()
         self._acquire, self._release = partial(lock.acquire, False), lock.release
 
-    # In the borrower
+    # These methods run in the thread that borrows the socket.
 
     def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bool:
-        """Send the request that follows `progress`, and return whether it accepts the reply.
+        """Send a request and wait briefly. Return whether a reply arrived that the request accepts.
 
-        `before` runs only if the exchange is published, and before anything is sent.
+        Nothing is sent if the loan has ended, or if another request has been sent since the caller
+        read `progress`. Otherwise `before` runs just before the send.
         """
         sock, frame, results = self._socket, exchange.request.frame, exchange.results
         exchange.sent_at = self.client.now()
@@ -122,7 +132,10 @@ class Loan:
         return exchange.request.accept(sock.received[: results[RECEIVED]].tobytes())
 
     def commit(self, exchange: Exchange, *changes: Step) -> bool:
-        """Complete the pending exchange with these changes. False: the loop has adopted it."""
+        """Complete the pending exchange, and apply `changes` in the same atomic step.
+
+        Returns False, and changes nothing, if the event loop has already taken the request over.
+        """
         progress = exchange.request.progress
         steps: tuple[Step, ...] = (
             self._acquire,
@@ -138,7 +151,9 @@ class Loan:
         return bool(results)
 
     def acknowledgement(self, exchange: Exchange) -> Step:
-        """Return the change by which an answered command extends the local deadline."""
+        """Return a step for `commit` that extends the session's local deadline, because the cluster
+        has answered a command.
+        """
         return partial(setattr, self.client.core.signs, "alive_at", exchange.sent_at)
 
     def _run(self, steps: tuple[Step, ...], results: list[Any]) -> None:
@@ -152,10 +167,10 @@ class Loan:
                 pass  # no step has failed: this is a signal handler's exception
             else:
                 if isinstance(error, OSError):
-                    return  # the event loop will meet it too
+                    return  # the event loop will get the same socket error, and handle it
             raise
 
-    # In the event loop
+    # This method runs in the event loop.
 
     def end(self) -> None:
         """Take the session back, with the borrower's claims and its unanswered request."""

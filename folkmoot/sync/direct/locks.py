@@ -31,12 +31,12 @@ from folkmoot.transport.backend import ON_BEHALF_OF
 if TYPE_CHECKING:
     from folkmoot.sync.direct.loan import Loan
 
-_KIND = Lock._words  # noqa: SLF001 - its blocking form
+_KIND = Lock._words  # noqa: SLF001
 _RELEASING = TRANSITIONS[State.HELD][Input.RELEASE][0], None
 
 
 class DirectAcquire(Exchange):
-    """One request for a lock."""
+    """One attempt to acquire a lock from the calling thread, without the event loop."""
 
     __slots__ = (
         "_adopted",
@@ -65,7 +65,10 @@ class DirectAcquire(Exchange):
         self._adopted: Acquisition | None = None
 
     def send(self, options: tuple[Any, ...]) -> Grant | None:
-        """Request the lock. Return its grant if it was free, which counts only after `commit`."""
+        """Request the lock, and return a grant that becomes valid only after `commit()`.
+
+        Returns None if the lock was not granted at once, or the request needs the event loop.
+        """
         loan, claim, resource = self._loan, self._claim, self._resource
         progress, target = loan.progress, resource.target
         if target.deleted or loan.client.requests.of(resource):
@@ -93,7 +96,9 @@ class DirectAcquire(Exchange):
         return Grant(claim) if claim.is_held else None
 
     def commit(self) -> bool:
-        """Publish the claim. False: the event loop has adopted the request instead."""
+        """Record the held claim on the loan. Return False if the event loop has taken the request
+        over.
+        """
         loan = self._loan
         hold = partial(loan.claims.setdefault, self._claim)
         return loan.commit(self, hold, loan.acknowledgement(self))
@@ -109,10 +114,14 @@ class DirectAcquire(Exchange):
         ON_BEHALF_OF.set(self._caller)
         return Claim(self._resource, _KIND)
 
-    # In the event loop
+    # These methods run in the event loop.
 
     def adopt(self) -> Call[Any]:
-        """Open a second claim for the request, because the borrower may still change the first."""
+        """Take the request over in the event loop.
+
+        This opens a new claim with the same key, because the calling thread may still change the
+        first one.
+        """
         claim = self._context.run(self._new_claim)
         claim.key = self._claim.key
         call: Call[Any] = self._resource.call_type(self._resource, "acquire", self._args, None)
@@ -122,7 +131,7 @@ class DirectAcquire(Exchange):
         return call
 
     async def finish(self) -> Grant:
-        """Wait for the grant of an adopted request."""
+        """Wait for the grant, after the event loop has taken the request over."""
         acquisition, client = self._adopted, self._loan.client
         client.check_process()  # a signal handler may have forked
         assert acquisition is not None, f"the request for {self._claim.title} was not adopted"
@@ -130,7 +139,8 @@ class DirectAcquire(Exchange):
             await acquisition.finish(self._resend)
         except BaseException as error:
             acquisition.give_up()
-            if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
+            # During a close or hand-over, delay the error, which could end the program too early.
+            if isinstance(error, GrantLost | OperationTimeout):
                 await client.decided()
             raise
         return Grant(acquisition.claim)
@@ -147,7 +157,9 @@ class DirectAcquire(Exchange):
 
 
 class DirectRelease(Exchange):
-    """The release of a claim that was acquired during the same loan."""
+    """A release that the calling thread sends itself. The lock must have been acquired during the
+    same loan of the socket.
+    """
 
     __slots__ = ("_claim", "_loan", "_settling")
     _settling: asyncio.Task[None]
@@ -158,13 +170,17 @@ class DirectRelease(Exchange):
         self._claim = claim
 
     def run(self) -> bool:
-        """Release the claim, and return whether that is complete. If not, see `is_published`."""
+        """Send the release, and return whether it has completed.
+
+        If not, `is_published` tells whether the event loop will finish it, or nothing was sent.
+        """
         loan, claim = self._loan, self._claim
         progress = loan.progress
         if claim not in loan.claims:
             return False
         try:
-            # Other threads must see the new state before the lock can pass on.
+            # Other threads must see the claim as releasing before another client can acquire the
+            # lock.
             mark = partial(setattr, claim, "status", _RELEASING)
             drop = partial(loan.claims.pop, claim)
             self.request = LentCommand(loan.session, progress, self._command())
@@ -183,10 +199,13 @@ class DirectRelease(Exchange):
         operation, args = self._claim.release_command()
         return Undo(self._claim.resource, operation.__name__, args, None)
 
-    # In the event loop
+    # These methods run in the event loop.
 
     def adopt(self) -> Call[Any]:
-        """Wait for the answer in a task, which also runs if the borrower was interrupted."""
+        """Take the release over, and await its response in a new task.
+
+        The task completes the release even if the calling thread was interrupted.
+        """
         claim, loop = self._claim, this_process().thread
         assert loop is not None, "a loan without an event loop"
         claim.release_call = self._command()
@@ -194,7 +213,7 @@ class DirectRelease(Exchange):
         return claim.release_call
 
     async def finish(self, then: Callable[[], Awaitable[None]]) -> None:
-        """Wait until an adopted release has ended, and then await `then()`."""
+        """Wait until the event loop has finished the release, and then await `then()`."""
         self._loan.client.check_process()  # a signal handler may have forked
         await asyncio.shield(self._settling)
         await then()

@@ -1,4 +1,7 @@
-"""Notices patched methods of async proxies, which may need the event loop."""
+"""Detects async proxy methods that the application has replaced, for example with mocks.
+
+A replacement may await anything, so it has to run in the event loop.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,9 @@ DIRECT_METHODS = (
 
 
 class Methods:
-    """Those methods of a built-in proxy class, and of the map that it may wrap."""
+    """Checks the `DIRECT_METHODS` of a built-in proxy class, and of any map that it wraps, for
+    patches.
+    """
 
     def __init__(self, kinds: tuple[type, ...]) -> None:
         self.outer, self.inner = kinds
@@ -29,10 +34,10 @@ class Methods:
         ]
         self._look_up = attrgetter("outer", "inner", *paths)
         self._last: tuple[object, bool] = None, False
-        """What was found last time, and the verdict on it."""
+        """The methods that the last check found, and whether any of them was patched."""
 
     def are_patched(self) -> bool:
-        """Return whether application code has replaced any of them. Safe from any thread."""
+        """Return whether application code has replaced any of the methods. Safe from any thread."""
         seen, verdict = self._last
         if seen != (found := self._look_up(self)):
             verdict = any(map(_is_foreign, found[2:]))

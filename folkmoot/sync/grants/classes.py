@@ -95,7 +95,9 @@ class Grant:
         self._process = self._holder.process
         self._entered: Block | None = None
         self._loan = _loan
-        """The loan during which it was acquired, if that was on the direct path."""
+        """If the thread acquired the grant directly, the loan of the socket that it used. The
+        release can bypass the event loop only while the same loan lasts.
+        """
         self._forgotten: finalize[..., Any] | None = None
         if self._holder.claim.scope is not None:
             self._holder.claim.handle = ref(self)
@@ -130,7 +132,7 @@ class Grant:
         a daemon thread holds the grant.
         """
         if self._process is not this_process():
-            gone = Lost()  # without the parent's callbacks
+            gone = Lost()  # a new event, so that the parent's callbacks do not run here
             gone.set()
             return gone
         self._holder.claim.handle = None
@@ -180,7 +182,8 @@ class Grant:
     def __enter__(self) -> Self:
         undo = unless_left(self)
         self.check()
-        if self._holder.block is None:  # otherwise `enter` raises, and the open block continues
+        # If a block is already open, `enter` raises below, and that block must keep the grant.
+        if self._holder.block is None:
             undo.append(self.abandon)
         self._entered = self._holder.enter()
         self._confirm_entry()
@@ -193,7 +196,7 @@ class Grant:
             self._cluster.clean_up(self._holder.report_late_entry)
         if not claim.is_held:
             self.__exit__(None, None, None)
-            self.check()  # one of the two raises
+            self.check()  # raises if `__exit__` did not
 
     @watched
     def __exit__(
@@ -213,18 +216,22 @@ class Grant:
                 else:
                     self._cluster.clean_up(body_ended)
             elif error is None:
-                self.check()  # a fork has run its parent's body
+                self.check()  # raises NotHeld: a forked child has run the block without the grant
             if self._forgotten is not None:
                 self._forgotten.detach()
-        except BaseException:  # Ctrl-C, perhaps: nobody leaves it again
+        except BaseException:  # such as Ctrl-C: `__exit__` will not be called again
             self.abandon()
             raise
 
     def _release_directly(self, then: Callable[[], Awaitable[None]]) -> bool:
-        """Release it on the direct path if possible. `then` runs if the loop has to finish that."""
+        """Try to send the release from this thread. Return False if the caller still has to
+        release.
+
+        If the event loop has to finish a release that began here, it awaits `then()` afterwards.
+        """
         if self._loan is None:
             return False
-        session, claim = self._cluster._session, self._holder.claim  # noqa: SLF001 - of this package
+        session, claim = self._cluster._session, self._holder.claim  # noqa: SLF001
         loan, self._loan = self._loan, None
         if borrow(session.lane, session.process, is_cleanup=True) is not loan:
             return False
@@ -272,13 +279,21 @@ class Grant:
         self._holder.note_use()
 
     async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
-        """This thread is about to say that its work has ended."""
+        """Let a subclass act in the event loop just before `caller` releases the grant.
+
+        `has_returned` is true if the thread's work is known to have ended without an exception.
+        """
 
     def abandon(self, was_received: bool = True) -> None:
-        """Release it without waiting, unless it is released already."""
+        """Close the block and release the grant without waiting. A job is put back. Idempotent.
+
+        Pass `was_received=False` if the grant never reached the application. A lease's grant then
+        stays held if another call under that lease shares it.
+        """
         self._holder.close_block()
         _end_as_cancelled(self._async, self._process, was_received=was_received)
-        if self._forgotten is not None:  # Python would discard a Ctrl-C that arrives while it runs
+        # Cancel the finalizer, because Python would discard a Ctrl-C that arrived while it ran.
+        if self._forgotten is not None:
             self._forgotten.detach()
 
     def __reduce__(self) -> NoReturn:
@@ -377,7 +392,7 @@ class Task(Grant, Generic[V]):
         thread.
         """
         task = self._async
-        task._has_returned = has_returned  # noqa: SLF001 - its counterpart
+        task._has_returned = has_returned  # noqa: SLF001
         task._was_told |= self._holder.may_be_aware  # noqa: SLF001
         if is_left_behind(caller) and self._holder.claim.is_held and not task._is_done:  # noqa: SLF001
             await put_back_and_exit([task])
@@ -404,19 +419,26 @@ def thread_grant(cluster: ClusterBase, counterpart: Any) -> Grant:
 
 
 def counterpart_of(grant: Any) -> Any:
-    """Return what the event loop knows a grant by; anything else as it is, to be refused there."""
+    """Return the async grant behind a blocking one. Any other value is returned unchanged, for the
+    async method to validate.
+    """
     return grant._async if isinstance(grant, Grant) else grant  # noqa: SLF001
 
 
 def release_when_collected(grant: Grant) -> None:
-    """Give back what was obtained for a `with` that is never left: an ExitStack was forgotten."""
+    """Release the grant if it is garbage collected with its block still open.
+
+    That happens if the application drops an `ExitStack` without closing it.
+    """
     forgotten = finalize(grant, _end_as_cancelled, grant._async, this_process())  # noqa: SLF001
     forgotten.atexit = False
     grant._forgotten = forgotten  # noqa: SLF001
 
 
 async def put_back_and_exit(counterparts: Iterable[_guarded_grant.Grant]) -> None:
-    """Give these back unused, and end the daemon thread."""
+    """Return these grants as unprocessed, and end the calling thread because the program is
+    exiting.
+    """
     for counterpart in counterparts:
         retract(claim_of(counterpart))
         with suppress(NotHeld):
@@ -427,21 +449,26 @@ async def put_back_and_exit(counterparts: Iterable[_guarded_grant.Grant]) -> Non
 def _end_as_cancelled(
     counterpart: _guarded_grant.Grant, process: object, *, was_received: bool = True
 ) -> None:
-    """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
+    """End a grant as if its block had been cancelled, without waiting.
+
+    Unlike `release()`, this also frees a revoked grant, which stays held until its block ends.
+    """
 
     async def drop() -> None:
         if not was_received:
             retract(claim_of(counterpart))
         await counterpart.body_ended(asyncio.CancelledError())
 
-    if process is this_process():  # a fork holds nothing of its parent's
+    if process is this_process():  # a forked child must not release its parent's grant
         run_later(drop)
 
 
 def _normalize_cancellation(error: BaseException) -> BaseException:
-    """Return a block's error, but count a cancellation that `asyncio.run()` leaked as a failure.
+    """Return the error that ended a block, with a stray `CancelledError` turned into a failure.
 
-    A real cancellation reaches a block only in a running loop, or from anyio, which adds a message.
+    An `asyncio.run()` inside the block can leak a `CancelledError` although nothing cancelled the
+    block. A real cancellation arrives either while an event loop runs in this thread, or from
+    anyio, which adds a message.
     """
     is_in_loop = asyncio._get_running_loop()  # noqa: SLF001 - the public form raises
     if isinstance(error, asyncio.CancelledError) and not (error.args or is_in_loop):

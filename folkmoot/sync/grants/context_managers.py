@@ -47,8 +47,11 @@ class Guarded(Generic[G]):
     """A single-use context manager that acquires a grant and guards its block."""
 
     _on_collection: Callable[[], object] = int
-    """Warns until the object is used. After that it is `int`, a C function with no effect."""
-    # Only C functions: Python would discard a signal handler's exception in a `def __del__`.
+    """Called when this object is garbage collected. It warns that the object was never entered,
+    until `obtain()` replaces it with `int`, a C function that has no effect.
+    """
+    # This finalizer runs only C functions. In a `def __del__`, a signal handler could run, and
+    # Python would discard its exception.
     __del__ = property(attrgetter("_on_collection"))
 
     def __init__(
@@ -90,7 +93,7 @@ class Guarded(Generic[G]):
             undo.append(grant.abandon)
             release_when_collected(grant)
             return grant.__enter__()
-        except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
+        except BaseException:  # such as Ctrl-C: `__exit__` will not be called
             if grant is not None:
                 grant.abandon(was_received=False)
             raise
@@ -113,7 +116,7 @@ class Locks:
     """Several locks acquired together: `with cluster.locks("a", "b") as held`."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], locks.Locks]) -> None:
-        make(cluster.session().cluster)  # or it raises, before anything is entered
+        make(cluster.session().cluster)  # validate the arguments now, not on entry
         self._cluster = cluster
         self._make = make
         self._grants = locks.Grants[Grant]()
@@ -133,7 +136,7 @@ class Locks:
         return obtain_all(cluster, Grant, lambda: make(cluster.session().cluster).obtain())
 
     def __enter__(self) -> locks.Grants[Grant]:
-        """Wait for all of them, at most for the timeout; return the grants by name."""
+        """Acquire all the locks within the timeout, and return their grants by lock name."""
         if self._grants:
             raise UsageError("these locks were entered before: ask the cluster for them again")
         unless_left(self).append(self._abandon_all)
@@ -144,7 +147,7 @@ class Locks:
                     release_when_collected(grant)
                     stack.enter_context(grant)
                 self._stack = stack.pop_all()
-        except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
+        except BaseException:  # such as Ctrl-C: `__exit__` will not be called
             for grant in self._grants.values():
                 grant.abandon(was_received=False)
             raise
@@ -165,19 +168,19 @@ class Locks:
 
 
 class Entered(Proxy[E]):
-    """What can be entered by itself, with `with lock:`."""
+    """Base class of the proxies that are context managers themselves, as in `with lock:`."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], E]) -> None:
         super().__init__(cluster, make)
         self._statements = Statements[object]()
         self._held: dict[object, Grant] = {}
-        """The grants of its open `with` statements, by claim."""
+        """The grant of each open `with` statement on this proxy, keyed by the grant's claim."""
 
     def __enter__(self) -> Grant:
         undo, frame = unless_left(self), statement_frame()
         request = LockRequest(self)
         grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain(), request)
-        claim = grant._holder.claim  # noqa: SLF001 - of this module
+        claim = grant._holder.claim  # noqa: SLF001
         try:
             undo.append(lambda: self._undo_enter(claim, grant))
             self._held[claim] = grant

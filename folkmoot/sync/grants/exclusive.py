@@ -35,12 +35,12 @@ def exclusive(
     *,
     skip: bool,
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
-    """Return what lets a function run under a lock (see `Cluster.exclusive`)."""
+    """Return a decorator that runs a function under a lock. See `Cluster.exclusive()`."""
     chooser = lock_chooser(lock_named, name, key)
     timeout = lock_timeout(name, timeout, skip=skip)
 
     def request_lock(lock: Entered[Any]) -> Any:
-        return lock._async.acquire(timeout=timeout)  # noqa: SLF001 - of this module
+        return lock._async.acquire(timeout=timeout)  # noqa: SLF001
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
         if iscoroutinefunction(function):
@@ -59,7 +59,8 @@ def exclusive(
             lock = choose(args, options)
             request = LockRequest(lock, timeout)
             try:
-                # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
+                # `lock.acquire()` has a wrapper, in which a signal handler could raise after the
+                # acquisition and leak the grant. Calling `obtain` directly leaves no such gap.
                 grant = obtain(lock.cluster, Grant, partial(request_lock, lock), request)
             except LockTimeout:
                 if skip:
@@ -68,7 +69,7 @@ def exclusive(
             try:
                 with grant:
                     return finished_answer(function, function(*args, **options))
-            except BaseException:  # Ctrl-C, perhaps, as it was entered
+            except BaseException:  # Ctrl-C may have arrived before `with` took charge of the grant
                 grant.abandon()
                 raise
 

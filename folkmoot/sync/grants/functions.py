@@ -34,7 +34,7 @@ R = TypeVar("R")
 
 
 def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
-    """Return what calls a function in this thread, for a call that this thread waits for."""
+    """Wrap a blocking function as an async one that runs it in the thread that made the call."""
 
     async def call(value: V) -> R:
         result: R = await present_call().call_back(lambda: function(value), lambda: None)
@@ -44,7 +44,11 @@ def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
 
 
 def finished_answer(function: Callable[..., Any], answer: R) -> R:
-    """Return a function's answer. Raises where its body is yet to run, without the grant."""
+    """Return `answer`, the result of calling `function`, if the function's body has really run.
+
+    Raises `WrongFunction` for a pending awaitable or the result of a generator function, whose body
+    would run later, without the grant.
+    """
     if isawaitable(answer) and not (asyncio.isfuture(answer) and answer.done()):
         if iscoroutine(answer):
             answer.close()
@@ -52,10 +56,12 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
             f"{function!r} is `async def`, which threads do not run: write `def`, or use "
             "`folkmoot` in place of `folkmoot.sync`"
         )
-    # A decorator need not say what it wraps, so the answer tells. A context manager may hide it.
+    # Inspect the result, because a decorator can hide that it wraps a generator function. The
+    # generator may also be inside a context manager.
     inner: object = answer
     if isinstance(answer, AbstractContextManager | AbstractAsyncContextManager):
-        inner = getattr(answer, "gen", None) or getattr(answer, "thing", None)  # of contextlib
+        # `contextlib.contextmanager` stores it as `gen`, and `contextlib.closing` as `thing`.
+        inner = getattr(answer, "gen", None) or getattr(answer, "thing", None)
     if isinstance(inner, GeneratorType | AsyncGeneratorType) and inner.__name__ != "<genexpr>":
         raise WrongFunction(
             f"{function!r} gives a generator, whose body would not run now: write it without "
@@ -66,7 +72,7 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
 
 async def run_under(grant: G, function: Callable[[G], R]) -> R:
     """Call `function(grant)` as the grant's block, in the thread that waits for this task."""
-    holder = grant._holder  # noqa: SLF001 - of this module
+    holder = grant._holder  # noqa: SLF001
     return await holder.run(
         lambda: finished_answer(function, call_hook.current.call(function, grant))
     )
@@ -75,7 +81,12 @@ async def run_under(grant: G, function: Callable[[G], R]) -> R:
 def call_under(
     cluster: ClusterBase, function: Callable[[Any], R], kind: Callable[[ClusterBase, Any], Grant]
 ) -> Callable[[Any], Awaitable[R]]:
-    """Return what calls `function(grant)` in the thread that waits for this: its guarded body."""
+    """Adapt a blocking function to an async `run()` method, which calls it with each grant.
+
+    The adapter wraps the async grant in `kind`, and runs `function(grant)` as the grant's block in
+    the thread that called `run()`. If the program is exiting without that thread, the adapter puts
+    the grant back and ends the thread instead.
+    """
 
     async def run_guarded(counterpart: Any) -> R:
         held, call = kind(cluster, counterpart), present_call()

@@ -1,4 +1,4 @@
-"""A thread's guard: it sets `lost` and interrupts the calls inside the grant's block."""
+"""Reports a lost grant to its thread, by setting `lost` and interrupting the calls in its block."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ R = TypeVar("R")
 
 
 class Holder(Guard):
-    """The guard behind each grant of `folkmoot.sync`.
+    """Records which thread relies on a blocking grant, and tells that thread when it has to stop.
 
-    The thread enters it and closes its block. It leaves when the claim's release is sent.
+    The thread itself opens and closes the grant's block. The holder stays attached to the claim
+    until the release is sent.
     """
 
     role = Role.ACQUIRER
@@ -35,7 +36,9 @@ class Holder(Guard):
     _block: ref[Block] | None = None
     _calls_when_asked: frozenset[object] | None = None
     _users: set[ref[Caller]] | None = None
-    """The threads that have used the grant, if it is of a mutex that any thread may release."""
+    """The threads that have used the grant. None unless it belongs to a mutex that any thread may
+    release.
+    """
 
     def __init__(self, grant: Grant, acquirer: Caller) -> None:
         self.process = this_process()
@@ -47,7 +50,9 @@ class Holder(Guard):
 
     @property
     def runners(self) -> tuple[object, ...]:
-        """The thread that entered, and those that may have been passed its mutex."""
+        """The thread that acquired or entered the grant, and any others that have used its mutex
+        and may therefore release it.
+        """
         return (self.runner, *filter(None, (user() for user in tuple(self._users or ()))))
 
     @property
@@ -63,28 +68,36 @@ class Holder(Guard):
 
     @property
     def may_be_aware(self) -> bool:
-        """Whether the thread is aware, or has been told to stop through another of its grants."""
+        """Whether the thread has noticed this grant's request to stop, or has been told to stop by
+        another of its grants while holding this one.
+        """
         return self.is_aware or self.runner.stops - self._stops_before > self._was_stopped
 
     @property
     def deserves_time(self) -> bool:
-        """Also true for a function with an epilogue, unless a call keeps it from seeing `lost`."""
+        """Whether the program's exit should give the thread the full time to clean up.
+
+        That applies to a thread in a critical section that has noticed the request to stop. It also
+        applies if an `on_lost` function of a campaign has to run, unless the thread is still
+        blocked in a call from before the request, and so cannot see `lost`.
+        """
         is_stuck = not self._calls().isdisjoint(self._calls_when_asked or ())
         return super().deserves_time or (self.has_epilogue and not is_stuck)
 
     @property
     def is_in_call(self) -> bool:
-        """Whether a call is in progress inside its block."""
+        """Whether a call to the cluster is in progress inside the grant's block."""
         return bool(self._calls())
 
     def report_to(self, lost: Lost) -> None:
-        """Use the event that the application sees, in place of its own."""
+        """Replace the holder's `lost` event with one that the application already has."""
         self.lost, self._notify = lost, lost.set
 
     def enter(self) -> Block:
-        """Open the block around the calling code.
+        """Open the grant's block around the calling code.
 
-        The caller must keep the result alive, and check the claim: a revocation may have raced.
+        The caller must keep the returned block alive. It must then check that the claim is still
+        held, because the event loop may have revoked the grant just before the block opened.
         """
         if self.block is not None:
             raise UsageError(f"{self._grant!r} guards a body already")
@@ -97,16 +110,23 @@ class Holder(Guard):
         return block
 
     def enter_mutex(self, *, is_transferable: bool) -> None:
-        """Begin a critical section that has no block. The caller must check the claim."""
+        """Begin the critical section of `mutex.acquire()`, which has no `with` block.
+
+        The caller must then check that the claim is still held.
+        """
         self.role, self._users = Role.MUTEX, set() if is_transferable else None
 
     def note_use(self) -> None:
-        """Record that the calling thread relies on the grant."""
+        """If any thread may release this mutex, record that the calling thread relies on it."""
         if self._users is not None and not is_in_loop():
             self._users.add(ref(this_caller(), self._users.discard))
 
     def note_check(self) -> None:
-        """Record that the calling thread has tested the grant. No call interrupts a mutex."""
+        """For a mutex without a block, record that the calling thread has tested the grant.
+
+        A loss does not interrupt such a thread's calls, so a failed test counts as noticing the
+        loss.
+        """
         if self.role is Role.MUTEX:
             self.note_use()
             if self.claim.ending is not None:
@@ -117,10 +137,12 @@ class Holder(Guard):
         if (block := self.block) is not None:
             self.process.blocks.leave(block)
 
-    # In the event loop
+    # These methods run in the event loop.
 
     async def run(self, function: Callable[[], R]) -> R:
-        """Call a function as the block, in the thread that waits for the running task."""
+        """Run a function inside the grant's block, in the thread that waits for the current
+        task.
+        """
 
         def in_thread() -> R:
             try:
@@ -133,12 +155,14 @@ class Holder(Guard):
         return result
 
     async def report_late_entry(self) -> None:
-        """Tell a close or hand-over that the thread has entered after it began."""
+        """Tell a close or hand-over in progress that the thread has just entered a critical
+        section.
+        """
         if (leaving := self.claim.client.leaving) is not None:
             leaving.stop_latecomer(self.claim)
 
     def expect_epilogue(self) -> None:
-        """Record that a function has to run when the grant ends."""
+        """Record that a campaign's `on_lost` function has to run when the grant ends."""
         self.has_epilogue = True
 
     def rest(self) -> None:
@@ -170,7 +194,11 @@ class Holder(Guard):
             self.runner.stops += 1
 
     def on_final(self) -> None:
-        """Detach from a bare grant. The reference cycle would keep the resource open."""
+        """Detach from an ended claim whose grant was never entered and has no `on_lost` of a
+        campaign.
+
+        The cycle between the claim and this holder would otherwise keep the resource open.
+        """
         if self.role is Role.ACQUIRER and not self.has_epilogue:
             self.leave()
 
@@ -184,7 +212,11 @@ class Holder(Guard):
         )
 
     def admit(self) -> bool:
-        """Let the thread clean up if its own program has stopped it: the grant is still held."""
+        """Return whether the thread may still make calls in order to clean up.
+
+        It may if its own program stopped it (by a close, a hand-over or a job's time limit), and
+        the grant has not been released yet.
+        """
         state, ending = self.claim.status
         return state in GRANTED and ending is not None and ending.cause in ORDERLY
 

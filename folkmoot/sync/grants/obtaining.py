@@ -39,7 +39,9 @@ G = TypeVar("G", bound=Grant)
 
 
 class LockRequest(NamedTuple):
-    """The arguments of a `Lock.acquire()` that may take the direct path."""
+    """The arguments of a `Lock.acquire()` that the calling thread may send without the event
+    loop.
+    """
 
     lock: Proxy[Any]
     timeout: Duration | None = None
@@ -53,11 +55,15 @@ def obtain(
     ask: Callable[[], Any],
     request: LockRequest | None = None,
 ) -> G:
-    """Wait for a grant, and return it as a thread holds it. `request` describes what `ask` does.
+    """Await `ask()` in the event loop, and wrap the async grant that it returns in `kind`.
 
-    Call this directly, and without `*` or `**`: otherwise a signal handler can raise as it returns.
+    If `request` is given, it must describe the same acquisition as `ask`. The calling thread then
+    tries to send the request itself.
+
+    Call this function directly, and without `*` or `**`. Otherwise CPython can run a signal handler
+    as it returns, and the handler's exception would leak the grant.
     """
-    if request is not None and type(request.lock._counterpart) is Lock:  # noqa: SLF001 - its counterpart
+    if request is not None and type(request.lock._counterpart) is Lock:  # noqa: SLF001
         loan = request.lock._borrow()  # noqa: SLF001
         if loan is not None:
             return _obtain_directly(loan, ask, request)  # type: ignore[return-value]
@@ -70,7 +76,7 @@ def obtain(
 
 def _obtain_directly(loan: Loan, ask: Callable[[], Any], request: LockRequest) -> Grant:
     lock, timeout, ttl, label = request
-    cluster, session = lock._cluster, lock._session  # noqa: SLF001 - of this package
+    cluster, session = lock._cluster, lock._session  # noqa: SLF001
     caller = session.process.host.local.caller
     update_request(caller, is_acquiring=True)
     direct = DirectAcquire(loan, lock._counterpart._resource, caller, timeout)  # noqa: SLF001
@@ -94,13 +100,18 @@ def obtain_all(
     kind: Callable[[ClusterBase, Any], G],
     ask: Callable[[], Awaitable[dict[str, Any]]],
 ) -> locks.Grants[G]:
-    """Wait for several grants, and return them as a thread holds them."""
+    """Await `ask()` in the event loop, and wrap each async grant that it returns in `kind`.
+
+    If the calling thread is interrupted while it waits, the grants are released.
+    """
 
     obtained = locks.Grants[G]()
 
     async def wait() -> None:
         found, caller = await ask(), present_call().caller
-        # A body that was asked to leave may need another lock to clean up, but no other job.
+        # While the program exits, threads other than the main one get no new grants. The exception
+        # is a thread in a critical section, which may need another lock to clean up, but never
+        # another job.
         is_job = any(isinstance(one, queue.Task) for one in found.values())
         if found and is_left_behind(caller) and (is_job or not shutdown.waits_for(present_call())):
             await put_back_and_exit(found.values())
@@ -119,8 +130,9 @@ def obtain_all(
 def obtain_any(
     cluster: ClusterBase, what: Iterable[Any], timeout: Duration | None
 ) -> tuple[int, Any]:
-    """Wait for the first of several things; return its position, and what it gives, as a thread
-    has it.
+    """Implement `Cluster.wait_any()`: return the index and result of the first wait to complete.
+
+    A result that is a grant is returned in its blocking form.
     """
     waits = [_async_waitable(one) for one in what]
     found: tuple[int, Any] = 0, None
@@ -135,12 +147,14 @@ def obtain_any(
 
 
 def _async_waitable(what: Any) -> Any:
-    """Return what the event loop knows a resource, or a method that waits for it, by."""
+    """Return the async form of a `wait_any()` argument: a proxy, its method, or a `partial` of
+    one.
+    """
     if isinstance(what, partial):
         keywords = {name: getattr(one, "_async", one) for name, one in what.keywords.items()}
         return partial(_async_waitable(what.func), *what.args, **keywords)
     if isinstance(what, Proxy):
-        return what._async  # noqa: SLF001 - what it stands for
+        return what._async  # noqa: SLF001
     owner = getattr(what, "__self__", None)
     return getattr(owner._async, what.__name__) if isinstance(owner, Proxy) else what  # noqa: SLF001
 
@@ -148,11 +162,12 @@ def _async_waitable(what: Any) -> Any:
 def release_through(proxy: Proxy[Any], grant: object) -> None:
     """Implement `proxy.release(grant)`.
 
-    A finalizer in the loop's thread has acquired nothing, so without an argument it releases the
-    client's only grant that has no block.
+    Without a grant, that normally releases the one that the calling thread acquired. A finalizer in
+    the event loop's thread has acquired none, so it releases the client's grant on this resource
+    that is outside any `with` block. It raises `NotHeld` unless there is exactly one.
     """
     if grant is None and is_in_loop():
-        resource = proxy._async._resource  # noqa: SLF001 - its counterpart
+        resource = proxy._async._resource  # noqa: SLF001
         claims = [one for one in resource.client.requests.of(resource) if one.is_granted]
         bare = [one for one in claims if one.is_held and not one.has_block]
         if len(bare) != 1:

@@ -27,7 +27,9 @@ _OWN, _WRAPPER = "folkmoot.sync.", "contextlib"
 
 
 class _ModuleKinds(dict[object, str]):
-    """By module name: `_OWN`, `_WRAPPER`, or an empty string for the application."""
+    """Caches each module name's kind: `_OWN` for this package, `_WRAPPER` for `contextlib`, or an
+    empty string for the application.
+    """
 
     def __missing__(self, name: object) -> str:
         if len(self) > _MODULES_MAX:
@@ -48,14 +50,18 @@ class Cleanup(Protocol):
         """Whether the code in the block knows that it has to stop."""
 
     def admit(self) -> bool:
-        """Let a call of code that knows it run, if the grant is still held."""
+        """Return whether code that knows it has to stop may still make calls under the grant."""
 
     def note_interruption(self) -> None:
-        """Record that a call raised the loss, so that the code knows."""
+        """Record that a call in the block has raised `GrantLost`, so the code knows it has to
+        stop.
+        """
 
 
 class Block:
-    """An open `with` block. Only the entered object keeps it alive."""
+    """An open `with` block. Between calls, only its context manager holds a strong reference to
+    it.
+    """
 
     __slots__ = (
         "__weakref__",
@@ -74,7 +80,9 @@ class Block:
     ) -> None:
         self.thread = thread
         self.subject = subject
-        """What the event loop knows the block by: a claim, or a cursor's consumer."""
+        """The async object that identifies the block: a grant's claim, or a topic cursor's
+        consumer.
+        """
         self.why_lost = why_lost
         """Returns the error that calls inside the block raise, or None while all is well."""
         self.cleanup: Cleanup | None = None
@@ -82,7 +90,9 @@ class Block:
         self.generators = _entering_generators()
         self.is_open = False
         self.calls: set[Callable[[FolkmootError], None]] = set()
-        """Reports a loss to each call in progress inside it. For the event loop only."""
+        """One callback for each call in progress inside the block, which tells that call of a lost
+        grant. Only the event loop uses this set.
+        """
 
 
 class Blocks:
@@ -126,7 +136,11 @@ class Blocks:
 
 
 class _Request:
-    """The request that a thread serves. Only its context keeps it alive."""
+    """Identifies one unit of a thread's work, such as a web request or an executor job.
+
+    `core/client/unreported.py` uses it to report a lost grant to the work that acquired the grant.
+    Only the `contextvars` context keeps this object alive.
+    """
 
     def __init__(self, thread: object) -> None:
         self.origin = thread, _current_job()
@@ -134,7 +148,12 @@ class _Request:
 
 
 def update_request(thread: object, *, is_acquiring: bool = False) -> None:
-    """Drop the identity of an earlier request, and create one for a request that acquires."""
+    """Keep `THREAD_REQUEST` pointing at the unit of work, such as a web request, that is running.
+
+    A value from another thread or executor job is cleared. If the caller is acquiring a grant, a
+    new value is created, unless the current one was set in this very context and not inherited by a
+    copy.
+    """
     found = THREAD_REQUEST.get()
     if isinstance(found, _Request) and found.origin != (thread, _current_job()):
         THREAD_REQUEST.set(found := None)
@@ -144,7 +163,8 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
             try:  # not `suppress`, which is slower
                 THREAD_REQUEST.reset(found.token)
                 request = found
-            except (ValueError, RuntimeError):  # inherited by a copy of its context
+            except (ValueError, RuntimeError):
+                # The request was set in another context, of which this one is a copy.
                 pass
         request = request or _Request(thread)
         THREAD_REQUEST.set(None)  # or the token would keep the previous request alive
@@ -164,7 +184,7 @@ def _still_open(blocks: tuple[ref[Block], ...]) -> list[Block]:
 
 
 _outer_frame: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
-"""Returns the caller's caller."""
+"""Returns the frame one level above the function that calls `_outer_frame()`."""
 
 
 def _current_job() -> FrameType | None:
@@ -179,7 +199,11 @@ def _current_job() -> FrameType | None:
 
 
 def _entering_generators() -> list[FrameType]:
-    """Return the generators whose `with` statements are entering a block, through wrappers."""
+    """Return the frames of the generators that are entering a block, as `@contextmanager` does.
+
+    The search goes up the stack through generators, `__enter__` methods, `contextlib` and this
+    package, and stops at the first other frame.
+    """
     found, frame = [], _outer_frame()
     while frame is not None:
         code = frame.f_code

@@ -27,23 +27,28 @@ from folkmoot.transport.backend import ON_BEHALF_OF
 R = TypeVar("R")
 
 _UNDO_TIMEOUT_S = 0.5
-"""How long a call waits for the caller's interrupted call, which may be waiting for a server."""
+"""How long a call waits for the same thread's previous, interrupted call to be undone.
+
+The wait is limited because the undo may be waiting for an unreachable server.
+"""
 
 
 def pass_gate(gate: Gate) -> None:
-    """Wait until the event loop opens the gate."""
+    """Block until the event loop releases `gate`. On Windows, wake periodically to notice
+    Ctrl-C.
+    """
     while not gate.acquire(timeout=LOCK_WAIT_S):
         pass
 
 
 class Call(Generic[R]):
-    """One call of a thread into the event loop.
+    """One coroutine that the event loop runs while the calling thread blocks.
 
-    - `_gate` is released by the loop: when the call has ended, or has something for the thread to
-      do, which is in `_callback` then.
-    - `error` is what the function has raised.
-    - It is cancelled by `_scope`, never by `Task.cancel`: that skips a task which has not begun,
-      and breaks through shields.
+    - The loop releases `_gate` to wake the thread: when the call has ended, or when `_callback`
+      holds a function for the thread to run.
+    - Once the call has ended, `error` is the exception for the thread to raise, or None on success.
+    - The call is cancelled through `_scope`, never with `Task.cancel()`, which would skip a task
+      that has not started and would ignore shielded scopes.
     """
 
     __slots__ = (
@@ -81,7 +86,9 @@ class Call(Generic[R]):
         is_interruptible: bool,
     ) -> None:
         self.blocks = blocks
-        """The blocks that enclose it."""
+        """The `with` blocks around the calling code. Losing one of their grants interrupts the
+        call.
+        """
         self.error: BaseException | None = None
         self._caller = caller
         self._thread = thread
@@ -92,30 +99,37 @@ class Call(Generic[R]):
         self._gate = thread.host.new_gate()
         self._task: asyncio.Task[None] | None = None
         self._scope: anyio.CancelScope | None = None
-        """Around the function, while that runs."""
+        """The cancel scope around the function. None before the function starts and after it
+        ends.
+        """
         self._previous_undone: asyncio.Event | None = None
-        """The `_undone` of the caller's previous call, if that was abandoned."""
+        """If the thread's previous call was abandoned, the event that is set once it is undone."""
         self._undone: asyncio.Event
-        """Created when it is abandoned. Set once it has sent its withdrawal or release."""
+        """Exists only after `abandon()`. Set once the call has sent the command that withdraws its
+        request or releases its grant.
+        """
         self._is_abandoned = False
         self._is_cleanup = False
         """Whether the calling thread already knows that an enclosing block has to stop."""
         self._is_finished = False
         self._callback: Callable[[], None] | None = None
         self._callback_done: asyncio.Event | None = None
-        """Set once the thread has done what is in `_callback`, or never will."""
+        """Set when the thread has finished running `_callback`, or has abandoned the call."""
         self._interruption: FolkmootError | None = None
         self._value: Any = None
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether nobody waits for it any more, though it may still run."""
+        """Whether the calling thread has stopped waiting. The call may still be running."""
         return self._is_abandoned
 
-    # In the thread that calls
+    # These methods run in the calling thread.
 
     def wait(self) -> R:
-        """Return what the function returned, or raise what it raised."""
+        """Block until the call ends, and return its result or raise its error.
+
+        Meanwhile, run each function that the event loop passes to this thread with `call_back`.
+        """
         while True:
             pass_gate(self._gate)
             request, self._callback = self._callback, None
@@ -134,30 +148,36 @@ class Call(Generic[R]):
         return value
 
     def forget_error(self) -> None:
-        """Drop the error that `wait` raised. Its traceback would keep the caller's proxies."""
+        """Drop the error that `wait` raised, whose traceback would keep the caller's proxies
+        alive.
+        """
         self.error = self._interruption = None
 
-    # In the event loop
+    # These methods run in the event loop.
 
     @property
     def caller(self) -> Caller:
-        """The thread that waits for it."""
+        """The thread or greenlet that made this call."""
         return self._caller
 
     @property
     def is_calling_back(self) -> bool:
-        """Whether it waits for a function that runs in the thread."""
+        """Whether the call is waiting for a function that `call_back` runs in the calling
+        thread.
+        """
         return self._callback_done is not None and not self._callback_done.is_set()
 
     def start(self) -> None:
-        """Begin, in a task of its own."""
+        """Start the call in a new task, which runs in a copy of the caller's context."""
         self._previous_undone, self._caller.abandoned = self._caller.abandoned, None
         self._task = self._thread.loop.create_task(self._run(), context=self._context)
 
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
         _CURRENT_CALL.set(ref(self))
-        if DIRECT_CALL.get() is not None:  # it comes from a direct call, or has interrupted one
+        # The context may have been copied during a direct call, which is either finishing here or
+        # was interrupted by a signal handler. This task must not send operations through that call.
+        if DIRECT_CALL.get() is not None:
             DIRECT_CALL.set(None)
         if self.blocks:
             ENCLOSING.set([block.subject for block in self.blocks])
@@ -170,7 +190,8 @@ class Call(Generic[R]):
             self.error = self._interruption
             if self.error is None:
                 with anyio.CancelScope() as self._scope:
-                    if self._is_abandoned:  # it begins all the same: a release has to be sent
+                    # Even an abandoned call starts, since it may have a release to send.
+                    if self._is_abandoned:
                         self._scope.cancel()
                     self._value = await self._function()
                 if self._scope.cancelled_caught:
@@ -178,19 +199,21 @@ class Call(Generic[R]):
         except asyncio.CancelledError as error:
             self.error = (
                 ended_error() if self._thread.is_closing else error
-            )  # else the application's
+            )  # except at exit, the application's own code has raised it
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
         if self.blocks:
             self._leave_blocks()
-        # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
+        # Free the task in the event loop. In the calling thread, Python would discard a Ctrl-C that
+        # arrived during the task's finalizers.
         self._task, self._scope, self._is_finished = None, None, True
         if self._is_abandoned:
             self._start_undo()
         self._open_gate()
 
     def _leave_blocks(self) -> None:
-        # An interruption can come too late to end the call. The thread then knows of no loss.
+        # A call can succeed although it was interrupted, if the interruption came late. Count the
+        # thread as aware of a loss only if the call raises.
         raises_loss = self._interruption is not None and self.error is not None
         for block in self.blocks:
             block.calls.discard(self._on_loss)
@@ -205,19 +228,25 @@ class Call(Generic[R]):
             await undone.wait()
 
     def _open_gate(self) -> None:
-        """Let the thread go on. Where it was interrupted, it has left the gate open."""
+        """Wake the calling thread. An interrupted thread may have left the gate released
+        already.
+        """
         if self._gate.locked():
             self._gate.release()
 
     def interrupt(self, error: FolkmootError) -> None:
-        """End it with this error, unless it is to clean up."""
+        """Cancel the call so that it raises `error`, unless it is uninterruptible or already
+        interrupted.
+        """
         if self._is_interruptible and self._interruption is None:
             self._interruption = error.with_traceback(None)
             if self._scope is not None:
                 self._scope.cancel()
 
     def abandon(self) -> None:
-        """Nobody waits any more. What it has obtained by now is given back."""
+        """Cancel the call because its thread has stopped waiting, and undo any result that it
+        has.
+        """
         self._is_abandoned, self._undone = True, asyncio.Event()
         if self._task is not None or self._is_finished:  # otherwise it was never started
             self._caller.abandoned = self._undone
@@ -236,16 +265,20 @@ class Call(Generic[R]):
             if self._undo is not None and self.error is None:
                 await self._undo(self._value)
         finally:
-            # A release that the undo has only posted becomes a task, whose first step sends it.
+            # The undo may only have posted a release. That release becomes a task, which sends the
+            # command in its first step. Take the same two hops, so that `_undone` is set
+            # afterwards.
             with suppress(ClosedError):
                 self._thread.post(partial(self._thread.loop.call_soon, self._undone.set))
 
     async def call_back(self, function: Callable[[], Any], cancelled: Callable[[], None]) -> Any:
-        """Run a function in the thread that waits for this call, and return what it returns.
+        """Run a function in the thread that waits for this call, and return its result.
 
-        Cancelled, it calls `cancelled`, and still waits for the function, which cannot be stopped.
-        What that returns or raises counts for nothing then, nor once a grant around the call is
-        lost: it may have ended for that reason. Only Ctrl-C and an exit go on.
+        A thread cannot be cancelled. If this task is cancelled, it calls `cancelled()` and keeps
+        waiting for the function. The function's result or `Exception` is then discarded, because
+        the function may have stopped early. The same applies if the loss of an enclosing grant
+        interrupts the call. Other exceptions, such as `KeyboardInterrupt` and `SystemExit`, always
+        propagate.
         """
         await self._end_if_interrupted()
         ended = self._callback_done = asyncio.Event()
@@ -257,7 +290,7 @@ class Call(Generic[R]):
                 outcome[0] = function()
             except BaseException as error:
                 if process is not this_process():
-                    raise  # in a fork, that nobody waits for
+                    raise  # the function has forked, and no task awaits the outcome in this child
                 outcome[1] = error
             if process is this_process():
                 self._thread.post(ended.set)
@@ -281,14 +314,23 @@ class Call(Generic[R]):
         return outcome[0]
 
     def _on_loss(self, error: FolkmootError) -> None:
-        """Handle the stop of an enclosing block. A cleanup continues while its grants are held."""
+        """Interrupt the call because an enclosing block was told to stop.
+
+        If the thread already knew that it had to stop, the call is a cleanup and may be allowed to
+        continue.
+        """
         if self._is_cleanup:
             self._notice_loss()
         else:
             self.interrupt(error)
 
     def _notice_loss(self) -> None:
-        """Consult the clock, as the event loop may not have noticed a loss yet."""
+        """Interrupt the call if an enclosing grant is lost, unless the block admits it as a
+        cleanup.
+
+        This also checks the grants' deadlines, because the event loop's timers may not have fired
+        yet.
+        """
         lost = [(block, error) for block in self.blocks if (error := block.why_lost()) is not None]
         self._is_cleanup = any(block.cleanup and block.cleanup.is_aware for block, _ in lost)
         for block, error in lost:
@@ -302,8 +344,10 @@ class Call(Generic[R]):
 
 
 _CURRENT_CALL: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
-"""Weak, as the call has this context: each would be left to the garbage collector, and every next
-one built in cold memory.
+"""The call that the current task serves.
+
+The reference is weak because the call owns this context. With a cycle, only the garbage collector
+would free calls, and new calls could not reuse memory that is still in the CPU cache.
 """
 
 

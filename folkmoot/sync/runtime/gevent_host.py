@@ -101,24 +101,34 @@ class _Callers(_Local):  # type: ignore[misc]
 
 
 class GeventHost(Host):
-    """An application that runs in greenlets."""
+    """Provides waiting and spawning for an application that runs in greenlets."""
 
     def __init__(self) -> None:
         self.local = _Callers()
         self.new_gate = _new_gate
 
     def new_selector(self) -> selectors.BaseSelector:
-        """Wait in the hub, so that patched threads that the loop starts can run."""
+        """Create a selector that yields to the gevent hub of the event loop's thread.
+
+        Patched threads that the loop starts are greenlets of that hub, and would otherwise never
+        run.
+        """
         selector: selectors.BaseSelector = _Selector()
         return selector
 
     def starter(self, function: Callable[[], object], name: str) -> Callable[[], object]:
-        """Start it in a greenlet, where it can use the application's sockets and greenlets."""
+        """Return a function that any thread can call to run `function` in a new greenlet.
+
+        The greenlet belongs to the main hub, so it can use the application's sockets and greenlets.
+        If `starter` is called outside the main hub's thread, `function` gets a thread instead.
+        """
         if self.starts_greenlets:
             return partial(_call_in, _gevent.get_hub(), _gevent.spawn, function)
         return super().starter(function, name)
 
     @property
     def starts_greenlets(self) -> bool:
-        """Only the main hub is sure to keep running."""
+        """Whether the current thread has gevent's main hub, the only one that is sure to keep
+        running.
+        """
         return bool(_gevent.get_hub().main_hub)

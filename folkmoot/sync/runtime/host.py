@@ -13,10 +13,17 @@ from folkmoot.core.runtime import native
 
 
 class Gate(Protocol):
-    """A lock that its creator waits in and that any thread can release without blocking."""
+    """A lock that is used as a wake-up signal.
+
+    The thread that created the gate waits by acquiring it. Any thread can release it without
+    blocking.
+    """
 
     def acquire(self, *, timeout: float = -1) -> bool:
-        """Wait until it is released, and lock it again. -1 means no timeout."""
+        """Wait until the gate is released, and lock it again. Return False on a timeout.
+
+        A timeout of -1 means no limit.
+        """
 
     def release(self) -> None:
         """Wake the waiter."""
@@ -33,20 +40,25 @@ class Caller:
     def __init__(self) -> None:
         self.thread = threading.current_thread()
         self.abandoned: Any = None
-        """The event that its next call awaits, if the last one was interrupted. Loop only."""
+        """If the caller's last call was interrupted, an `asyncio.Event` that is set once that call
+        has been undone. The next call waits briefly for it. Only the event loop uses this field.
+        """
         self.stops = 0
-        """The number of its grants under which it has been told to stop."""
+        """How many of this caller's grants have told it to stop, over the caller's lifetime."""
 
     @property
     def is_alive(self) -> bool:
-        """Whether it runs. `Thread.is_alive` denies that after a signal has interrupted `join`."""
-        if self.is_main:  # that one stays listed
+        """Whether the thread is still running.
+
+        `Thread.is_alive()` can wrongly return False after a signal has interrupted `join()`.
+        """
+        if self.is_main:  # `threading.enumerate()` lists the main thread even after it has ended
             return self.thread.is_alive()
         return self.thread in threading.enumerate()
 
     @property
     def is_main(self) -> bool:
-        """Whether it runs the main program."""
+        """Whether this caller is the main thread."""
         return self.thread is threading.main_thread()
 
     @property
@@ -56,9 +68,10 @@ class Caller:
 
 
 class _ForeignThread:
-    """Lists a thread that `threading` did not start, until this object is discarded.
+    """Removes a thread that `threading` did not start from `threading.enumerate()` when it ends.
 
-    `current_thread()` lists such a thread, but only Python 3.13 and later remove it when it ends.
+    `current_thread()` adds such a thread to that list, but only Python 3.13 and later remove it.
+    This object is stored in a thread-local variable, so it is finalized when the thread ends.
     """
 
     def __init__(self, listed: dict[int, threading.Thread]) -> None:
@@ -84,11 +97,11 @@ class _Callers(threading.local):
 
 
 class Host:
-    """An application that runs in operating system threads."""
+    """Provides waiting and spawning for an application that runs in operating system threads."""
 
     def __init__(self) -> None:
         self.local: Any = _Callers()
-        """Its `caller` attribute is the `Caller` that reads it."""
+        """Thread-local storage whose `caller` attribute is the current thread's `Caller`."""
         self.new_gate: Callable[[], Gate] = native.closed_lock
         """Returns a locked gate for the caller to wait in."""
 
@@ -97,20 +110,24 @@ class Host:
         return selectors.DefaultSelector()
 
     def starter(self, function: Callable[[], object], name: str) -> Callable[[], object]:
-        """Return a function that any thread can call to start `function` beside the caller.
+        """Return a function that any thread can call to run `function` in a new daemon thread.
 
-        That function returns False if the system refuses to start a thread.
+        The returned function returns False if the system refuses to start a thread.
         """
         return partial(_start_thread, function, name)
 
     @property
     def starts_greenlets(self) -> bool:
-        """Whether code that the caller passes to `starter` shares the caller's thread."""
+        """Whether `starter`, called from this thread, spawns greenlets instead of threads."""
         return False
 
 
 def is_own_thread(thread: threading.Thread) -> bool:
-    """Return whether a thread is Folkmoot's. In a child, the one that forked no longer is."""
+    """Return whether a thread is one of Folkmoot's, judging by its name.
+
+    If such a thread forks, it becomes the child's main thread, and counts as the application's
+    there.
+    """
     is_main = thread is threading.main_thread()
     return thread.name.startswith(("folkmoot.", "folkmoot-")) and not is_main
 

@@ -1,8 +1,9 @@
-"""What the event loop logs is handed to the application's handlers outside the loop.
+"""Passes the event loop's log records to the application's handlers in another thread or greenlet.
 
-A handler has a lock. A thread that holds it may wait for the event loop: the handler itself makes a
-call, or a signal's handler calls `close()` amid a line. If the loop then logged, both would wait
-for ever. A handler that is only slow would cost the sessions their locks.
+Each logging handler has a lock, and a thread may wait for the event loop while holding it: the
+handler may call the cluster, or a signal handler may call `close()` in the middle of a log line. If
+the loop then ran that logging handler, the two would deadlock. Even a slow handler would delay
+heartbeats, so that sessions could expire.
 """
 
 from __future__ import annotations
@@ -18,17 +19,21 @@ from folkmoot.core.runtime import native
 from folkmoot.sync.runtime.host import Gate, Host
 
 WAITING_MAX = 10_000
-"""So many records wait for handlers that are stuck; more are dropped."""
+"""The most log records that can be queued for the handlers. Further records are dropped."""
 LOG_WITHIN_S = 0.5
-"""How long an exit or a fork waits for handlers."""
+"""How long an exit or a fork waits for the queued log records to be handled."""
 _LOGGERS = (*loggers.ALL, loggers.event_loop)
-"""All that the event loop uses. A filter does not apply to a logger's children."""
+"""Every logger that the event loop uses. Each needs the filter, as child loggers do not inherit
+it.
+"""
 _NAME = "folkmoot.sync logs"
 
 
 def _is_enabled(logger: logging.Logger, level: int) -> bool:
-    """Answer as `Logger.isEnabledFor` does, without the lock of `logging` around its cache:
-    `dictConfig` holds that while it makes, flushes and waits for handlers, which may wait for us.
+    """Replace `Logger.isEnabledFor` with a version that does not take the `logging` module's lock.
+
+    `dictConfig` holds that lock while it creates, flushes and waits for handlers. A handler may in
+    turn wait for the event loop, so the loop must not need the lock.
     """
     is_off = logger.disabled or level <= logger.manager.disable
     return not is_off and level >= logger.getEffectiveLevel()
@@ -46,7 +51,10 @@ class LogForwarder(logging.Filter, ABC):
         self._is_flushing = self._is_dropping = False
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Let the records of other threads pass."""
+        """Divert a record of the event loop to the queue, or drop it if the queue is full.
+
+        Records from other threads, and from a forked child, pass unchanged.
+        """
         if not self._is_in_loop() or self._process != os.getpid():
             return True
         if self._waiting.qsize() < WAITING_MAX:
@@ -90,7 +98,11 @@ class LogForwarder(logging.Filter, ABC):
             gate.acquire(timeout=timeout_s)
 
     def _run_next(self) -> bool:
-        """Run one job. A variable in the calling loop would keep a record's frames alive."""
+        """Run the next queued job, and return False if it is the request to stop.
+
+        This is a separate method so that the record, with any traceback, is freed before the next
+        wait.
+        """
         job = self._waiting.get()
         if job is not None:
             job()
@@ -105,7 +117,7 @@ class LogThread(LogForwarder):
         native.new_thread(self._run, _NAME).start()
 
     def before_fork(self) -> None:
-        """Wait for the handlers."""
+        """Wait briefly for the queued records, so that no handler holds a lock during the fork."""
         self._flush(native.closed_lock(), LOG_WITHIN_S)
 
     def _run(self) -> None:
@@ -151,5 +163,6 @@ def forward_logs(host: Host, is_in_loop: Callable[[], bool]) -> LogForwarder:
 def _handle(record: logging.LogRecord) -> None:
     try:
         logging.getLogger(record.name).handle(record)
-    except (Exception, SystemExit):  # noqa: BLE001 - of a handler or filter; the next record
+    except (Exception, SystemExit):  # noqa: BLE001
+        # A failing handler or filter must not stop later records.
         logging.Handler().handleError(record)

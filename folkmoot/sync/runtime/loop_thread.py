@@ -25,11 +25,11 @@ from folkmoot.system.event_loop import waker
 STOP_WITHIN_S = 2.0
 """How long `stop` waits for the thread."""
 PAUSE_MAX_S = 2.0
-"""A fork waits so long for the event loop to stand still, if something blocks it."""
+"""The longest that a fork waits for the event loop to pause, and that the loop stays paused."""
 
 
 async def _quietly(function: Callable[[], Awaitable[object]]) -> None:
-    with suppress(FolkmootError):  # it ends with its session
+    with suppress(FolkmootError):  # whatever a failed cleanup leaves behind ends with the session
         await function()
 
 
@@ -39,8 +39,10 @@ def ended_error() -> ClosedError:
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """An event loop that a fork leaves alone, also when the child's interpreter ends: closing it
-    there would take the parent's sockets out of the selector that both share.
+    """An event loop that reports itself as closed in a forked child, so the child never closes it.
+
+    Closing it there, as the child's interpreter would at exit, would remove the parent's sockets
+    from the selector that both processes share.
     """
 
     time = staticmethod(real_time.monotonic)  # a frozen clock must not stop heartbeats and timeouts
@@ -64,24 +66,29 @@ class LoopThread:
         self.is_closing = False
         """Whether the sessions are being closed at exit."""
         self.lock_type = threading.Lock
-        """Differs from `threading.Lock` if the process was monkey-patched after the start."""
+        """The value of `threading.Lock` when the loop started, to detect later monkey-patching."""
         self.posted: deque[Callable[[], object]] = deque()
-        """What the loop has yet to call."""
+        """The functions that were passed to `post` and that the loop has not called yet."""
         self.undoing = 0
-        """How many cancelled calls have yet to return data to a cluster. The exit waits briefly."""
+        """The number of cancelled calls whose effect `integrations/_bridge.py` has yet to undo. The
+        program's exit waits a few seconds for this to reach 0.
+        """
         self.lender: Lender | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake: Callable[[], object]
         self._round = 0
-        """How often the loop has begun to empty `posted`."""
+        """A counter that increases each time the loop starts to run the functions in `posted`."""
         self._woken_in = -1
-        """The last round in which a caller is known to have woken the loop for the next one."""
+        """The value of `_round` when a caller last woke the loop. While the two are equal, a
+        wake-up is pending and `post` need not send another.
+        """
         self._ident: int | None = None
         self._is_stopped = False
         self._resumed = native.SimpleQueue[None]()
         self._stopping: asyncio.Event
         self._started = native.SimpleQueue[Exception | None]()
-        self.logs = forward_logs(host, lambda: self.is_here)  # first: creating a loop logs
+        # Start forwarding before the thread, because asyncio logs when it creates a loop.
+        self.logs = forward_logs(host, lambda: self.is_here)
         self._thread = native.new_thread(self._run, "folkmoot.sync")
         try:
             self._thread.start()
@@ -93,28 +100,36 @@ class LoopThread:
 
     @property
     def is_here(self) -> bool:
-        """Whether this is the thread that asks."""
+        """Whether the current thread is the event loop's thread."""
         return self._ident == native.get_ident()
 
     def post(self, function: Callable[[], object]) -> None:
         """Call `function()` in the event loop, soon. Raises ClosedError once that has ended."""
-        if self._is_stopped or sys.is_finalizing():  # then Python has frozen all daemon threads
+        # While the interpreter is finalizing, daemon threads such as the loop's no longer run.
+        if self._is_stopped or sys.is_finalizing():
             raise ended_error()
         self.posted.append(function)
         current = self._round
         if self._woken_in != current:
             self._wake()
-            self._woken_in = current  # only now, because a signal handler may raise in between
+            # Record the wake-up only after sending it, because a signal handler may raise in
+            # between.
+            self._woken_in = current
 
     def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
-        """Await `function()` in a new task and ignore its `FolkmootError`. In the event loop."""
+        """Await `function()` in a new task, ignoring any `FolkmootError`. Call this in the event
+        loop.
+        """
         task = self.loop.create_task(_quietly(function))
         self._tasks.add(task)  # asyncio keeps only a weak reference
         task.add_done_callback(self._tasks.discard)
         return task
 
     def pause(self) -> None:
-        """Have it stand still, between two of its steps, until `resume`; for PAUSE_MAX_S at most."""
+        """Block the event loop between two callbacks until `resume()`, or for `PAUSE_MAX_S`.
+
+        Returns once the loop has paused, or after `PAUSE_MAX_S` if the loop is busy.
+        """
         paused = native.closed_lock()
         resumed = self._resumed = native.SimpleQueue()
 
@@ -128,19 +143,22 @@ class LoopThread:
             paused.acquire(timeout=PAUSE_MAX_S)
 
     def resume(self) -> None:
-        """Go on."""
+        """Let the event loop continue after `pause()`."""
         self._resumed.put(None)
 
     def stop(self) -> None:
-        """End it, and all that still runs in it. From another thread."""
+        """Stop the event loop, cancel its tasks and wait briefly for it. Call from another
+        thread.
+        """
         self.post(self._stopping.set)
         self._is_stopped = True
         self._thread.join(STOP_WITHIN_S)
 
     def _run(self) -> None:
         self._ident = native.get_ident()
-        # A call brings its caller's context along, in which `anyio.run` may have noted that trio
-        # runs. anyio asks sniffio, if that is installed, and there a thread's word comes first.
+        # Each call runs in a copy of its caller's context, where `anyio.run` may have recorded trio
+        # as the current async library. anyio detects the library through sniffio, if that is
+        # installed, and sniffio's thread-local setting overrides the context.
         with suppress(ImportError, AttributeError):
             import_module("sniffio").thread_local.name = "asyncio"
         try:
@@ -161,7 +179,7 @@ class LoopThread:
             else:
                 raise
         finally:
-            self._ident = None  # a later thread may get the same one
+            self._ident = None  # a later thread may reuse this identifier
 
     async def _serve(self) -> None:
         self._stopping = asyncio.Event()

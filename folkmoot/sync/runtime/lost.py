@@ -1,4 +1,4 @@
-"""`grant.lost`: an event that the event loop can set without waiting for anybody."""
+"""The event behind `grant.lost`, which the event loop can set without ever blocking."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from folkmoot.sync.runtime.process import this_process
 
 if TYPE_CHECKING:
     from threading import Event
-else:  # the methods that gevent's class adds would not work
+else:  # inherit from the unpatched class, because the extra methods of gevent's would not work here
     Event = native.original(threading, "Event")
 
 _EXITED = (
@@ -33,35 +33,40 @@ _REFUSED = (
 
 
 class Lost(Event):
-    """A `threading.Event` that has no lock which its users share.
+    """A `threading.Event` without an internal lock.
 
-    The usual one has. A signal's handler that runs while `wait` holds it, and calls the cluster,
-    waits for an event loop that waits for that lock; one that raises may leave it taken for good.
+    The standard class takes a lock in both `wait()` and `set()`. A signal handler that called the
+    cluster while `wait()` held the lock would deadlock with an event loop that was in `set()`. A
+    handler that raised could leave the lock held forever.
     """
 
     def __init__(self, is_lost: Callable[[], bool] = bool) -> None:
         self._is_lost = is_lost
-        """Reads the clock: after a pause, the holder may run before the loop sets the flag."""
+        """Tests for the loss directly, including the grant's deadline. After the process was
+        suspended, the holding thread may run before the event loop has set the flag.
+        """
         self._flag = False
         self.was_seen = False
-        """Whether the application has found it set, or has had a callback started."""
+        """Whether the application has seen the event set, been woken by it, or had a callback
+        started.
+        """
         self._gates: set[Gate] = set()
-        """One for each thread that waits."""
+        """The locks on which threads are blocked in `wait()`, one for each thread."""
         self._callbacks: deque[Callable[[], object]] = deque()
 
     def is_set(self) -> bool:
-        """Whether it is set."""
+        """Return whether the event is set. If so, record that the application has seen it."""
         is_set = self._is_lost() or self._flag
         if is_set:
             self.was_seen = True
         return is_set
 
     def clear(self) -> None:
-        """Unset it."""
+        """Reset the flag. The event still counts as set if the grant is lost."""
         self._flag = False
 
     def set(self) -> None:
-        """Set it, wake all that wait, and start the callbacks."""
+        """Set the event, wake all waiting threads, and start the callbacks."""
         self._flag = True
         if self._callbacks or self._gates:
             self.was_seen = True
@@ -73,10 +78,11 @@ class Lost(Event):
                 self._callbacks.popleft()()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it is set, at most for so many seconds; say whether it is."""
+        """Wait up to `timeout` seconds for the event, and return whether it is set."""
         gate = this_process().host.new_gate()
         try:
-            self._gates.add(gate)  # before the look at the flag: `set` sees it, or was before
+            # Register before testing the flag, so that a concurrent `set()` cannot be missed.
+            self._gates.add(gate)
             if not self.is_set():
                 gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
         finally:
@@ -84,14 +90,20 @@ class Lost(Event):
         return self.is_set()
 
     def add(self, callback: Callable[[], object]) -> None:
-        """Call this in a new thread or greenlet once it is set; now, if it is."""
+        """Run `callback` in a new thread or greenlet when the event is set, or now if it already
+        is.
+        """
         self._callbacks.append(_starter(this_process().host, callback, partial(_call, callback)))
         if self._flag:
             self.set()
 
 
 def _starter(host: Host, callback: object, function: Callable[[], object]) -> Callable[[], None]:
-    """Return what starts a callback's thread, and logs the failures that Python would not."""
+    """Return a function that starts `function` in a new thread or greenlet.
+
+    Two otherwise silent failures are logged under the name of `callback`: the thread cannot start,
+    or it calls `sys.exit()` while the main thread is running.
+    """
     is_thread = not host.starts_greenlets  # gevent passes an exit on to the main greenlet
 
     def run() -> None:
@@ -115,7 +127,8 @@ def _call(callback: Callable[[], object]) -> None:
     result = call_hook.current.call(callback)
     # A future already belongs to an event loop, which runs it.
     if inspect.isawaitable(result) and not asyncio.isfuture(result):
-        # Always in a real thread: greenlets would share the running loop.
+        # Use a real thread even under gevent, where all greenlets would see the new loop as
+        # running.
         _starter(Host(), callback, lambda: asyncio.run(_awaited(result)))()
 
 

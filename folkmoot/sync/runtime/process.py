@@ -25,28 +25,37 @@ ON_START: list[Callable[[], None]] = []
 
 
 class Process:
-    """What there is once per process: the thread, once it is needed."""
+    """The state of `folkmoot.sync` in one process. A forked child gets a new instance."""
 
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.thread: LoopThread | None = None
         self.lock = _thread.RLock()
-        """Not gevent's lock: code that holds it must not switch greenlets."""
+        """Protects process-wide setup, and is held during a fork. This is a native lock even under
+        gevent, so code that holds it must not switch greenlets.
+        """
         self.host = Host()
-        """Detected at the first call, because gunicorn patches a worker after forking it."""
+        """The adapter for threads or greenlets. It is chosen only when the event loop starts,
+        because gunicorn applies gevent's patches to a worker after forking it.
+        """
         self.blocks = Blocks()
         self.awaits_jobs = False
         """Whether running jobs are getting their grace period at exit (`grace.py`)."""
         self.written_at_exit: set[str] | None = None
-        """After that period, the names of the resources that exit handlers may have written to."""
+        """The names of the resources that exit handlers may have written to, so that the paused
+        workers of those queues can resume. None until the jobs' grace period at exit has ended.
+        """
 
     def note_write(self, name: str) -> None:
-        """Note that the calling thread may be enqueueing a job, if it runs an exit handler."""
+        """Record a possible write to a resource by an exit handler, which may be enqueueing a job.
+
+        Does nothing in a daemon thread, or before the jobs' grace period at exit has ended.
+        """
         if self.written_at_exit is not None and not threading.current_thread().daemon:
             self.written_at_exit.add(name)
 
     def start(self) -> LoopThread:
-        """Return the thread; start it if this is the first call."""
+        """Return the event loop's thread, and start it if necessary."""
         with self.lock:
             if self.thread is None:
                 if sys.is_finalizing():
@@ -56,7 +65,7 @@ class Process:
                     self.host, self.thread = started.host, started
                     for hook in ON_START:
                         hook()
-                else:  # a signal's handler has called in between
+                else:  # a signal handler has started another event loop meanwhile
                     started.stop()
                     started.logs.close(0)
             return self.thread
@@ -64,11 +73,14 @@ class Process:
 
 _PROCESS = Process()
 _CHILD_OF: dict[Process, Process] = {}
-"""Has those of the parent and its parents: kept, so that nothing in them is ever closed."""
+"""Maps the state of each ancestor process to that of its child.
+
+This keeps inherited objects alive, so that no finalizer closes what the parent still uses.
+"""
 
 
 def this_process() -> Process:
-    """Return the one that stands for this process: another one in a fork."""
+    """Return the current process's state. Compare results by identity to detect a fork."""
     process = _PROCESS
     if process.pid != os.getpid():  # uWSGI forks without telling Python
         _forked(process)
@@ -95,8 +107,9 @@ def _after_fork() -> None:
 
 
 def _forked(parent: Process | None = None) -> None:
-    global _PROCESS  # noqa: PLW0603 - a fork is another process
-    _PROCESS = _CHILD_OF.setdefault(parent or _PROCESS, Process())  # two threads may notice it
+    global _PROCESS  # noqa: PLW0603 - a forked child needs its own state
+    # `setdefault` makes two threads that notice the fork at once agree on one instance.
+    _PROCESS = _CHILD_OF.setdefault(parent or _PROCESS, Process())
 
 
 at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_forked)

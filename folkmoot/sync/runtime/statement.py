@@ -1,11 +1,13 @@
-"""A `with` statement that is over, though its `__exit__` has not done its work.
+"""Cleans up after a `with` statement whose `__exit__` was interrupted.
 
-A signal's handler (Ctrl-C, Celery's soft time limit) may raise as `__exit__` is called, before its
-first line, where no `try` can be. But the statement looks `__exit__` up just before it calls
-`__enter__`, and holds what it has found for as long as it runs. So each statement is given an
-object of its own, and when that is freed without having returned, what was entered is undone.
+A signal handler (Ctrl-C, Celery's soft time limit) can raise as `__exit__` is called, before its
+first line, where no `try` can catch the exception. However, a `with` statement looks up `__exit__`
+just before it calls `__enter__`, and keeps the result until the statement ends. `watched` therefore
+returns a new callable for each lookup. If that callable is freed before `__exit__` has completed, a
+weak reference callback runs the undo functions that `__enter__` registered with `unless_left`.
 
-Not for an ExitStack, which looks at the class, nor for those who call `__enter__` themselves.
+This does not protect an `ExitStack`, which looks up `__exit__` on the class, or code that calls
+`__enter__` directly.
 """
 
 from __future__ import annotations
@@ -26,11 +28,13 @@ Undo = list[Callable[[], object]]
 
 class _Latest(threading.local):
     bound_exit: ref[partial[None]] | None = None
-    """What this thread has last found as an `__exit__`."""
+    """The callable that this thread's latest lookup of a `watched` `__exit__` returned."""
 
 
 class _Watcher(ref[partial[None]]):
-    """A weak reference that can be looked up after its death, even if it was never hashed."""
+    """A weak reference that hashes by identity. A plain one cannot be hashed for the first time
+    after its target has been freed.
+    """
 
     __slots__ = ()
     __hash__ = object.__hash__
@@ -38,7 +42,9 @@ class _Watcher(ref[partial[None]]):
 
 _LATEST = _Latest()
 _WATCHED: dict[ref[partial[None]], tuple[Undo, int]] = {}
-"""The open statements, each with its process. It does for them what `weakref.finalize` would."""
+"""The undo functions and process ID of each open `with` statement, keyed by a weak reference to the
+statement's `__exit__`. This registry takes the place of `weakref.finalize`.
+"""
 
 
 class _Exit:
@@ -48,7 +54,7 @@ class _Exit:
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., None]:
         if instance is None:
             return self._function
-        # No bound method: the interpreter takes that apart, and frees it, before it is called.
+        # A bound method would not work: the interpreter unpacks and frees it before the call.
         bound_exit = partial(_leave, self._function, instance, [])
         _LATEST.bound_exit = ref(bound_exit)
         return bound_exit
@@ -60,9 +66,10 @@ def watched(function: F) -> F:
 
 
 def unless_left(instance: object) -> Undo:
-    """Return a list for `__enter__` to add to: what is called if `__exit__` does not return.
+    """Return a list to which `__enter__` adds functions that run if `__exit__` does not complete.
 
-    That may be in any thread, so it must not wait; and after `__exit__` has done all or a part.
+    The functions can run in any thread, so they must not block. They must also be safe after
+    `__exit__` has done some or all of its work.
     """
     latest, _LATEST.bound_exit = _LATEST.bound_exit, None
     bound_exit = None if latest is None else latest()
@@ -79,19 +86,22 @@ def _leave(
 ) -> None:
     try:
         function(instance, *exc_info)
-    except GrantLost:  # it has done its work
+    except GrantLost:  # `__exit__` reports a loss only after it has cleaned up
         _detach(watchers)
         raise
     _detach(watchers)
 
 
 def _detach(watchers: list[Any]) -> None:
-    while watchers:  # freed, so that no callback runs in which a signal's exception would be lost
+    # Free the weak references so that their callbacks never run: Python would discard an exception
+    # that a signal handler raised during a callback.
+    while watchers:
         _WATCHED.pop(watchers.pop(), None)
 
 
 def _undo(watcher: ref[partial[None]]) -> None:
     undo, process = _WATCHED.pop(watcher, ([], 0))
-    if process == os.getpid() and not sys.is_finalizing():  # a fork holds nothing of its parent's
+    # A forked child must not release what its parent holds.
+    if process == os.getpid() and not sys.is_finalizing():
         for function in undo:
             function()

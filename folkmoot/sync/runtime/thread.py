@@ -1,21 +1,22 @@
 """Runs coroutines in the event loop of `folkmoot.sync` on behalf of threads and greenlets.
 
-All clusters share one loop (`loop_thread.py`), which runs no application code. A function that is
-passed to an operation (`map.modify`, `election.run`) runs in the caller, which waits anyway.
+All clusters share one loop (`loop_thread.py`). A function that the application passes to an
+operation (`map.modify`, `election.run`) runs in the waiting caller, so it cannot block the loop.
 
     a caller: run(function) ------post------> a task awaits function()
-              waits in a gate <---release---- its result or exception
+              waits on a lock <---release---- its result or exception
 
-Each call knows the blocks that enclose it (`blocks.py`). When a block's grant is lost, the calls
-inside are cancelled and raise LockLost or LeadershipLost, as does each later call until the block
-is left. Code that makes no call is not stopped; it has `held.lost` and `held.check()`.
+Each call knows the `with` blocks that enclose it (`blocks.py`). When a block's grant is lost, the
+calls inside are cancelled and raise `GrantLost`, as do later calls until the block is left. Cleanup
+calls are exempt (`call.py`). Code that makes no call is not stopped, and has to test `held.lost` or
+`held.check()`.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-from asyncio import _get_running_loop  # what `asyncio` offers to event loops
+from asyncio import _get_running_loop  # returns None, where the public function raises
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -59,13 +60,15 @@ def run(
     *,
     is_interruptible: bool = True,
 ) -> R:
-    """Await `function()` in the event loop, while this thread waits; return its result.
+    """Await `function()` in the event loop, block until it ends, and return or raise its outcome.
 
-    Interrupted by Ctrl-C, it is cancelled, and `undo` awaited with what it has returned by then.
+    If Ctrl-C or another exception interrupts the wait, the call is cancelled. If the function
+    succeeds anyway, the loop awaits `undo(result)`, because the caller will never receive the
+    result.
 
-    Raises what it raises; LockLost or LeadershipLost where a grant that guards this code is lost
-    (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
-    place of any error, in a thread that the program's end has left behind without sessions.
+    Raises `GrantLost` if the grant of an enclosing block is lost, unless `is_interruptible` is
+    false. Raises `UsageError` in the event loop's own thread. Once the program's exit is closing
+    the sessions, any error in a thread other than the main one ends that thread silently.
     """
     process = this_process()
     thread = process.thread or process.start()
@@ -77,8 +80,9 @@ def run(
     update_request(caller)
     blocks = process.blocks.enclosing(caller)
     call = Call(caller, thread, function, undo, blocks, is_interruptible=is_interruptible)
-    del blocks  # a traceback must not keep them open
-    # A signal's handler may raise between any two steps: what has begun is abandoned then.
+    del blocks  # a traceback that refers to this frame must not keep the blocks alive
+    # A signal handler may raise at any point below. The call is then abandoned, whether or not it
+    # has started.
     try:
         thread.post(call.start)
         return call.wait()
@@ -98,8 +102,9 @@ def run(
 def evaluate(function: Callable[[], R]) -> R:
     """Call `function()` in the event loop, and return its result.
 
-    It needs no task, which makes this cheaper than `run`. The function must obtain nothing that
-    has to be given back, because it also runs if the caller is interrupted.
+    This is cheaper than `run`, because it creates no task. The function must not acquire anything
+    that needs releasing: if the caller is interrupted, the function still runs and its result is
+    dropped.
     """
     process = this_process()
     thread = process.thread or process.start()
@@ -155,10 +160,10 @@ def _refuse_late_patch(host: Host) -> None:
 
 
 def end_daemon() -> NoReturn:
-    """End a thread that the program has left behind, without a traceback.
+    """Raise `SystemExit`, to end a thread silently while the program exits.
 
-    It must not wait for the process to be gone: the end may need a lock that it holds, as that of a
-    logging handler, or may join it.
+    Blocking the thread until the process ends could deadlock: an exit handler may join the thread,
+    or need a lock that it holds, such as a logging handler's.
     """
     raise SystemExit
 
@@ -170,7 +175,10 @@ def is_in_loop() -> bool:
 
 
 def run_later(function: Callable[[], Awaitable[object]]) -> None:
-    """Await `function()` in the event loop, if that runs, and wait for nothing."""
+    """Start `function()` as a task of the event loop, without waiting for it.
+
+    A `FolkmootError` from the function is ignored. Does nothing if the loop is not running.
+    """
     thread = this_process().thread
     if thread is not None:
         with suppress(ClosedError):
@@ -178,7 +186,9 @@ def run_later(function: Callable[[], Awaitable[object]]) -> None:
 
 
 def wake_loop() -> None:
-    """Wake the event loop, if that runs, so that it ends its loans."""
+    """Wake the event loop, if it is running, so that it takes back the sockets that it has lent to
+    calling threads (see `sync/direct/loan.py`).
+    """
     thread = this_process().thread
     if thread is not None:
         with suppress(ClosedError):
@@ -186,18 +196,21 @@ def wake_loop() -> None:
 
 
 def is_left_behind(caller: Caller) -> bool:
-    """Whether the program ends around this thread. It need not be a daemon: a signal ends Python's
-    wait for the others.
+    """Return whether the program is exiting and `caller` is not the main thread.
+
+    Such a caller is usually a daemon thread. It can be any thread if a signal has interrupted
+    Python's wait for the non-daemon threads.
     """
     thread = this_process().thread
     return thread is not None and thread.is_ending and not caller.is_main
 
 
 def warn_of_blocking() -> None:
-    """Say so where an event loop of the application runs in this thread: it stands still."""
+    """Warn if a blocking call would stall an application's asyncio or trio loop in this thread."""
     in_trio = "trio" in sys.modules and is_in_trio()
     in_asyncio = _get_running_loop() is not None and not is_in_loop()
-    # A notebook's cells run in an event loop, one at a time.
+    # Jupyter runs every cell inside an event loop. Cells run one at a time, so blocking is
+    # harmless.
     if (in_trio or in_asyncio) and "ipykernel" not in sys.modules:
         warn(
             "folkmoot.sync blocks the event loop that runs in this thread: use folkmoot.open() and "

@@ -19,7 +19,8 @@ def is_server_master() -> bool:
         return False
     for frame in main_stack():
         if frame.f_globals.get("__name__") == "gunicorn.arbiter":
-            # A worker inherits this stack. The arbiter records its process after preloading.
+            # A forked worker inherits this stack, so compare process IDs. The arbiter has no `pid`
+            # yet while it preloads the application.
             master = getattr(frame.f_locals.get("self"), "pid", None)
             return master in (None, os.getpid()) or frame.f_code.co_name == "reexec"
     return False

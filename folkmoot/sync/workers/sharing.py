@@ -49,11 +49,13 @@ _MEMBER: ContextVar[Member | None] = ContextVar("folkmoot_member", default=None)
 """The copy whose call the running task performs."""
 _SHARES: WeakValueDictionary[object, _Share] = WeakValueDictionary()
 _SIBLINGS: WeakValueDictionary[object, WeakSet[Any]] = WeakValueDictionary()
-"""The shared clients that differ only in their session lifetime."""
+"""Groups the shared clients whose addresses and settings differ only in the session lifetime, such
+as a cluster's main client and its client for mutexes.
+"""
 
 
 class _Share:
-    """A session and the copies that use it."""
+    """A session, and the unpickled copies of a cluster that share it."""
 
     def __init__(self, cluster: AsyncCluster) -> None:
         self.session = Session(cluster)
@@ -63,7 +65,7 @@ class _Share:
         self.is_retired = False
         self._linger: asyncio.TimerHandle | None = None
         cluster.client.requests.on_add = self._record
-        addresses, _, machines = cluster._description()  # noqa: SLF001 - its counterpart
+        addresses, _, machines = cluster._description()  # noqa: SLF001
         config = attrs.evolve(cluster.client.config, session_lifetime="heartbeat")
         self.session.join(_SIBLINGS.setdefault((addresses, config, machines), WeakSet()))
 
@@ -74,19 +76,23 @@ class _Share:
         return not (self.is_retired or session.has_failed or has_ended)
 
     def _record(self, request: Request) -> None:
-        # A feed and a lease's state serve the whole client, and end with their last user.
+        # No single copy owns a `Feed` or a `LeaseState`. They serve the whole client, and end with
+        # their last user.
         if (member := _MEMBER.get()) is not None and not isinstance(request, Feed | LeaseState):
             self.owners.setdefault(request, member)
             member.note_request(request)
 
     def is_busy_besides(self, member: Member | None) -> bool:
-        """Whether another member would notice the end of the session."""
+        """Return whether closing the session could disturb any copy other than `member`."""
         others = self.members - {member}
         in_transaction = bool(others and self.session.cluster.client.transactions)
         return in_transaction or any(other.is_busy for other in others)
 
     def close_if_unused(self) -> None:
-        """Close the session if it is retired and idle, or later if it stays unused."""
+        """Close a retired session once all its members are idle.
+
+        A session that is not retired closes after it has had no members for `LINGER_S`.
+        """
         if self.is_retired and not self.is_busy_besides(None):
             self.members.clear()
             thread.run_later(self.session.close)
@@ -103,10 +109,10 @@ class _Share:
 
 
 class Member(Session):
-    """One copy's part in a shared session."""
+    """One unpickled cluster's view of a session that it shares with other copies."""
 
     def __init__(self, cluster: AsyncCluster) -> None:
-        key = thread.this_process(), cluster._description()  # noqa: SLF001 - its counterpart
+        key = thread.this_process(), cluster._description()  # noqa: SLF001
         share = _SHARES.get(key)
         if share is None or not share.accepts_members:
             share = _SHARES[key] = _Share(cluster.again())
@@ -116,7 +122,7 @@ class Member(Session):
         self._has_session_state = False
         self._is_used = self._is_closing = self._has_ended = False
         share.members.add(self)
-        if share.is_retired:  # by the event loop, just now
+        if share.is_retired:  # the event loop may have retired the session since the check above
             share.members.discard(self)
 
     @property
@@ -126,7 +132,7 @@ class Member(Session):
 
     @property
     def is_direct(self) -> bool:
-        """False: every call has to be recorded."""
+        """Always false: every call must go through `perform`, which attributes it to this copy."""
         return False
 
     @property
@@ -142,35 +148,44 @@ class Member(Session):
 
     @property
     def is_busy(self) -> bool:
-        """Whether it has a call in flight, or anything in the session."""
+        """Whether this copy has a call in flight, an open request, or state that the session
+        owns.
+        """
         return bool(self._calls or self._has_session_state or self.requests())
 
     @property
     def own_clients(self) -> list[Client]:
-        """None: other copies may continue with the shared client."""
+        """An empty list, because other copies may keep using the shared client."""
         return []
 
     def join(self, siblings: WeakSet[Any]) -> None:
-        """Do nothing: all copies have the same clients."""
+        """Do nothing, because `_Share` has already grouped the shared client with its siblings."""
 
     def shares_with(self, other: Session) -> bool:
         """Return whether another copy uses the same session."""
         return other in self._share.members
 
     def transfer(self, request: Request, successor: Member) -> None:
-        """Let a request last as long as another copy, which is new or uses the same session."""
+        """Make another copy the owner of a request, so that the request survives this copy's close.
+
+        `successor` joins this session. It must be unused, or be a member already.
+        """
         successor._share.members.discard(successor)
         successor._share, successor.cluster, successor._is_used = self._share, self.cluster, True
         self._share.members.add(successor)
         self._share.owners[request] = successor
 
     def requests(self) -> list[Request]:
-        """Return the open requests that its calls have made."""
+        """Return the open requests, such as claims and watches, that this copy owns."""
         owners = self._share.owners
         return [one for one in self.cluster.client.requests.all() if owners.get(one) is self]
 
     def note_proxy(self, proxy: object) -> None:
-        """Note the session state that a double barrier or a custom machine may keep."""
+        """Make this copy's close end the session if the proxy's resource may keep per-session
+        state.
+
+        That applies to a double barrier, and to a custom machine with a `session_ended` hook.
+        """
         handle = proxy if isinstance(proxy, ResourceHandle) else getattr(proxy, "_resource", None)
         hook = getattr(getattr(handle, "machine", None), "session_ended", None)
         is_custom = hook is not None and not hook.__module__.startswith("folkmoot.")
@@ -182,7 +197,10 @@ class Member(Session):
         self._has_session_state = True
 
     def stop_acquiring(self) -> None:
-        """End its waits and refuse new ones, or loops such as `run()` would outlast the close."""
+        """Interrupt this copy's waits for grants, and refuse new ones except in a holder's cleanup.
+
+        Otherwise loops such as `queue.run()` would keep acquiring during the close.
+        """
         if not self._is_closing:
             self._is_closing = True
             for claim in claims_among(self.requests()):
@@ -214,7 +232,8 @@ class Member(Session):
                 "close that copy first, or open this cluster with folkmoot.sync.open()"
             )
         self._share.is_retired, self._share.members = True, {self}
-        self.note_session_state()  # or, once idle, it would continue in a new session
+        # Count as busy, or this copy too would move to a new session once it is idle.
+        self.note_session_state()
 
     async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
         """Await `function()` for this copy, with the shared client started."""
@@ -244,7 +263,9 @@ class Member(Session):
         await self._end(keeps_session=bool(self._share.members - {self}))
 
     def on_collected(self) -> None:
-        """End this copy, and keep the session for the next one."""
+        """End this garbage-collected copy without waiting. The session stays open for the next
+        copy, unless it has to be retired.
+        """
         if thread.this_process().thread is None:
             self._share.members.discard(self)
         thread.run_later(lambda: self._close_collected(lambda: self._end(keeps_session=True)))
@@ -288,7 +309,10 @@ class Member(Session):
             request.on_end(Ending(CLOSED, 0, "closed by the client"))
 
     async def _flush(self) -> None:
-        """Wait briefly for the withdrawals, by a command that follows them and does nothing."""
+        """Wait briefly until the cluster has applied this copy's withdrawals and releases.
+
+        Commands are applied in order, so it is enough to send a no-op and await its response.
+        """
         with suppress(FolkmootError):
             await self.cluster.client.directory.command(
                 Directory.choice_over, 0, timeout=CLOSE_TIMEOUT_S
@@ -300,7 +324,10 @@ def _closed_error() -> SessionClosed:
 
 
 def copy_of(kind: type[ClusterBase], cluster: AsyncCluster) -> ClusterBase:
-    """Return the sync cluster for an unpickled description."""
+    """Rebuild a blocking cluster from its unpickled async cluster.
+
+    Pickles refer to this function by module and name, so it must not be moved or renamed.
+    """
     return kind(cluster, Session if cluster.is_embedded else Member)
 
 
