@@ -247,8 +247,8 @@ def worker_pools() -> list[Pool]:
 def _refuse_in_simulation() -> None:
     if SURROUNDINGS.get() is not None:
         raise UsageError(
-            "folkmoot.sync cannot be simulated, as time in threads is real: test what uses it with "
-            "the fixture folkmoot_servers"
+            "folkmoot.sync cannot be simulated, because threads run in real time: test this code "
+            "with the fixture folkmoot_servers"
         )
 
 

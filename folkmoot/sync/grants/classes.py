@@ -161,7 +161,10 @@ class Grant:
             NotHeld: The grant was released, or this is a forked child.
         """
         if self._process is not this_process():
-            raise NotHeld(f"process {self._process.pid} holds {self!r}, and not its fork")
+            raise NotHeld(
+                f"process {self._process.pid} holds {self!r}, and a forked child inherits no "
+                "grants: acquire it again in this process"
+            )
         try:
             self._async.check()
         finally:

@@ -105,7 +105,7 @@ class Guarded(Generic[G]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        assert self._grant is not None, f"{self._title} is left and was not entered"
+        assert self._grant is not None, f"{self._title} was exited without being entered"
         self._grant.__exit__(kind, error, trace)
 
     def __repr__(self) -> str:
@@ -138,7 +138,7 @@ class Locks:
     def __enter__(self) -> locks.Grants[Grant]:
         """Acquire all the locks within the timeout, and return their grants by lock name."""
         if self._grants:
-            raise UsageError("these locks were entered before: ask the cluster for them again")
+            raise UsageError("these locks were entered before: call cluster.locks() for each block")
         unless_left(self).append(self._abandon_all)
         try:
             self._grants = self.obtain()

@@ -64,7 +64,7 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
         inner = getattr(answer, "gen", None) or getattr(answer, "thing", None)
     if isinstance(inner, GeneratorType | AsyncGeneratorType) and inner.__name__ != "<genexpr>":
         raise WrongFunction(
-            f"{function!r} gives a generator, whose body would not run now: write it without "
+            f"{function!r} returned a generator, whose body would not run now: write it without "
             "`yield`, or return a list"
         )
     return answer

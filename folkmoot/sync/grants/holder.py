@@ -100,7 +100,7 @@ class Holder(Guard):
         held, because the event loop may have revoked the grant just before the block opened.
         """
         if self.block is not None:
-            raise UsageError(f"{self._grant!r} guards a body already")
+            raise UsageError(f"{self._grant!r} is already entered: use it in one `with` block")
         self.runner = self.process.host.local.caller
         self._stops_before = self.runner.stops
         block = Block(self.runner, self.claim, self._grant.error_of_loss)

@@ -140,7 +140,7 @@ class Call(Generic[R]):
             if process is not this_process():
                 raise UsageError(
                     f"process {os.getpid()} was forked in a function that process {process.pid} "
-                    "has called: end it there, with os._exit()"
+                    "passed to Folkmoot, and cannot return from it: end the child with os._exit()"
                 )
         if self.error is not None:
             raise self.error
@@ -195,7 +195,7 @@ class Call(Generic[R]):
                         self._scope.cancel()
                     self._value = await self._function()
                 if self._scope.cancelled_caught:
-                    self.error = self._interruption or ClosedError("nobody waits for this call")
+                    self.error = self._interruption or ClosedError("the caller stopped waiting")
         except asyncio.CancelledError as error:
             self.error = (
                 ended_error() if self._thread.is_closing else error
