@@ -159,6 +159,7 @@ nav:
       - reference/commands.md
       - reference/metrics.md
       - reference/alerts.md
+      - reference/warnings.md
       - Export and import: export.md
       - changelog.md
       - API: reference/index.md

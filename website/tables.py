@@ -15,6 +15,7 @@ import yaml  # noqa: TID251 - the alert rules are a file of this repository
 import folkmoot
 from folkmoot.admin.metrics import families
 from folkmoot.core import config
+from folkmoot.core.diagnostics.limits import LIMITS
 from folkmoot.settings.config_sources import SETTINGS
 
 ALERTS = Path(__file__).parent.parent / "deploy/monitoring/alerts.yml"
@@ -53,6 +54,25 @@ def metrics_page() -> str:
     return (
         "# Metrics\n\nServers export these [metrics](../monitoring.md#metrics) at `/metrics`.\n\n"
         + table(("Metric", "Type", "Meaning"), rows)
+    )
+
+
+def warnings_page() -> str:
+    """Return the table of everything that fills up or expires."""
+    rows = [
+        (
+            f"`{name}`",
+            one.title,
+            one.scope.name.lower(),
+            "yes" if one.refused else f"by `{one.measure}`" if one.measure else "no",
+            one.remedy,
+        )
+        for name, one in LIMITS.items()
+    ]
+    return (
+        "# Limit warnings\n\n[Monitoring](../monitoring.md#limits-and-expiry-dates) explains when "
+        "and where these warnings appear.\n\n"
+        + table(("`limit`", "Measures", "Scope", "Fails `check`", "Remedy"), rows)
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import math
 import re
 from collections.abc import Awaitable, Callable
 from functools import cache, partial
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from folkmoot.admin import metrics
 from folkmoot.admin.actions import ACTIONS
 from folkmoot.admin.http import (
+    CERTIFICATE_ENDS_AT,
     FOREIGN_HOST,
     IDENTITY,
     Message,
@@ -117,6 +119,8 @@ class AdminApp:
     * `loop.turn_ms_p99`, `turn_ms_p999`, `longest_turn_ms`: Event loop iterations approach
       `raft.heartbeat_s`, for example because of a large custom state machine.
     * `loop.stalls`: It rises. It counts delays of half an election timeout.
+    * `limits`, `limits_refusing`: The `state` of a limit is `near` or `reached`. Only
+      administrators see `limits`.
     * `differing_resources`, `broken_resources`: A resource has diverged or is broken.
     * `members[].last_contact_s`, `stalled_s`, `round_trip_ms`, `state`, `snapshot`: On the leader:
       one of the times rises, or `state` stays `prefix`, which means that the member needs a
@@ -262,7 +266,8 @@ class AdminApp:
         if not self._node.transport.identity:  # no TLS: nobody proves anything
             return Caller(LOCAL if self._node.config.is_embedded else "", origin)
         if identity := scope.get(IDENTITY):
-            return Caller(identity, origin)
+            ends_at = scope.get(CERTIFICATE_ENDS_AT, math.inf)
+            return Caller(identity, origin, certificate_ends_at=ends_at)
         said = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
         scheme, _, token = said.partition(" ")
         if scheme.lower() != "bearer" or not token.strip():  # that takes no leader to know

@@ -38,6 +38,8 @@ Application = Callable[[Message, Receive, Send], Awaitable[None]]
 
 IDENTITY = "folkmoot.identity"
 """In the scope of a request: whose certificate the other side has shown."""
+CERTIFICATE_ENDS_AT = "folkmoot.certificate_ends_at"
+"""The key in a request's scope for the expiry of the client's certificate, in Unix seconds."""
 CONNECTIONS_MAX = 64
 """At one time; the oldest gives way."""
 ACCEPTS_PER_S = 50
@@ -211,6 +213,7 @@ class HttpServer:
             await secured.shake_hands()
             assert tls.proof is not None
             scope.update({"scheme": "https", IDENTITY: tls.proof.subject})
+            scope[CERTIFICATE_ENDS_AT] = tls.proof.ends_at
         exchange = _Exchange(stream)
         try:
             scope.update(await exchange.read_head(self._turn))

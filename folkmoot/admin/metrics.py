@@ -16,6 +16,8 @@ from prometheus_client import PROCESS_COLLECTOR, Metric, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
+from folkmoot.core.diagnostics.limits import LIMITS
+from folkmoot.core.diagnostics.status import LimitReading
 from folkmoot.core.replica.routing import TURN_BOUNDS_MS
 from folkmoot.core.replica.timings import BOUNDS_S
 from folkmoot.core.state.resources.queue_census import COUNTS
@@ -128,6 +130,7 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         yield kind(f"folkmoot_{name}", meaning, value)
     yield from _of_members(found)
+    yield from _of_limits(found["limits"], found["limits_refusing"])
     yield from _of_queues(found.get("queues", {}))
     yield _histogram(
         "folkmoot_turn_duration_seconds",
@@ -168,6 +171,24 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
             silence.add_metric([str(member["node_id"])], member["last_contact_s"])
             lag.add_metric([str(member["node_id"])], found["last_index"] - member["match_index"])
     yield from (silence, lag, stall, trip, link)
+
+
+def _of_limits(readings: Sequence[LimitReading], refusing: Sequence[str]) -> Iterator[Metric]:
+    text = "The used fraction of each limit. For a quota, that of the client closest to it."
+    usage = GaugeMetricFamily("folkmoot_limit_usage_ratio", text, labels=["limit"])
+    text = "1 for each cluster-wide limit that is refusing work."
+    refusal = GaugeMetricFamily("folkmoot_limit_refusing", text, labels=["limit"])
+    text = "The earliest expiry of each kind of credential that is in use at this server."
+    expiry = GaugeMetricFamily("folkmoot_limit_expiry_timestamp_seconds", text, labels=["limit"])
+    for one in readings:
+        name = one["limit"]
+        if one["expires_at"] is None:
+            usage.add_metric([name], one["used"] / one["max"])
+        else:
+            expiry.add_metric([name], one["expires_at"])
+        if LIMITS[name].refused:
+            refusal.add_metric([name], name in refusing)
+    yield from (usage, refusal, expiry)
 
 
 def _of_queues(summary: Mapping[str, Any]) -> Iterator[Metric]:

@@ -6,6 +6,7 @@ newest rules after a start are those of the clients' port, and exist only once.
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from secrets import token_bytes
 from typing import Any, Self
@@ -59,6 +60,7 @@ class Caller:
     origin: str = ""
     token: str | None = attrs.field(default=None, repr=False)
     """What has to prove its identity; None: nothing has to."""
+    certificate_ends_at: float = math.inf
 
 
 class Conversation:
@@ -66,6 +68,7 @@ class Conversation:
 
     def __init__(self, server: Server, caller: Caller, timeout_s: float = TIMEOUT_S) -> None:
         self.server, self._timeout_s, self._link = server, timeout_s, _Link()
+        self._link.certificate_ends_at = caller.certificate_ends_at
         self._clients = clients = server.replica.clients
         self._connection = ClientConnection(
             self._link, clients.answers.unflushed, caller.origin, caller.identity
@@ -160,6 +163,7 @@ class _Link:
     frame_bytes_max = _FRAME_BYTES_MAX
     is_full = False
     unsent_bytes = 0
+    certificate_ends_at = math.inf
 
     def __init__(self) -> None:
         self.answer: tuple[int, bytes] | None = None

@@ -19,6 +19,7 @@ destroys data that the peer has not read yet, often the very frame that explains
 from __future__ import annotations
 
 import abc
+import math
 from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Self
@@ -208,6 +209,7 @@ class BaseLink(abc.ABC):
     """
 
     identity: str | None = None
+    certificate_ends_at = math.inf
     immediate = False
     farewell: Callable[[RemoteProtocolError], bytes] | None = None
     is_full = False

@@ -47,6 +47,8 @@ class Link(Protocol):
     """The other side's address, printable."""
     identity: str | None
     """The peer's authenticated identity: "" for TLS without a certificate, None without TLS."""
+    certificate_ends_at: float
+    """When the peer's certificate or a CA expires, in Unix seconds. Infinite without one."""
     closed: bool
     """Whether either side or an error has closed the link. Set before `on_closed` is called."""
     writes: int

@@ -189,6 +189,7 @@ class TcpTransport(BaseTransport):
         if tls is not None:
             assert tls.proof is not None, f"{link} has not finished its handshake"
             link.identity, self._proofs[link] = tls.proof.subject, tls.proof
+            link.certificate_ends_at = tls.proof.ends_at
 
     def discard(self, link: BaseLink) -> None:
         """Stop tracking a link that was reported closed."""

@@ -10,7 +10,9 @@ from typing import Any, NamedTuple
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.core.config import ClientConfig, RaftConfig
+from folkmoot.core.diagnostics.limits import remedy_for
 from folkmoot.system.volumes import DOUBTFUL
+from folkmoot.views.limits import advance_warnings
 from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
@@ -77,7 +79,10 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
     others = {name: one for name, one in MEASURES.items() if not one.topic}
     for state, text, advice in problems_of(view, others):
         yield 0, Finding(state, "health", text, advice)
-    if not problems_of(view, MEASURES):
+    warnings = advance_warnings(view)
+    for one in warnings:
+        yield 0, Finding(State.WARNING, "limits", one.text, remedy_for(one.reading))
+    if not warnings and not problems_of(view, MEASURES):
         yield 0, Finding(State.OK, "health", "members, disks and certificates are healthy")
     for member in view.members:
         for changed in member.reported["replay_differences"]:

@@ -12,8 +12,16 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
+from folkmoot.core.diagnostics.limits import (
+    DAY_S,
+    LIMITS,
+    WARNING_DAYS,
+    WARNING_PERCENT,
+    largest_user_of,
+)
 from folkmoot.core.diagnostics.rescue_advice import index_in, rescue_command
 from folkmoot.core.types import STALL_S
+from folkmoot.views.limits import limits_of, refusals
 from folkmoot.views.members import ClusterView, MemberView
 
 
@@ -85,8 +93,8 @@ MEASURES = {
     ),
     "clients": Measure(
         "has {}% of its maximum number of clients",
-        "Raise limits.connections_max and `ulimit -n`.",
-        {State.WARNING: 80, State.CRITICAL: 95},
+        LIMITS["connections"].remedy,
+        {State.WARNING: WARNING_PERCENT, State.CRITICAL: 95},
     ),
     "disk": Measure(
         "has {:,} MB left above its reserve",
@@ -96,9 +104,13 @@ MEASURES = {
     ),
     "certificate": Measure(
         "has a certificate or authority for {:,} more days",
-        "Renew it; no restart is needed.",
-        {State.WARNING: 21, State.CRITICAL: 3},
+        LIMITS["server_certificate"].remedy,
+        {State.WARNING: WARNING_DAYS, State.CRITICAL: 3},
         -1,
+    ),
+    "limits": Measure("the fullest limit is {}% used", "Run `folkmoot doctor`.", {}),
+    "credentials": Measure(
+        "a client's token or certificate lasts {:,} more days", "Run `folkmoot doctor`.", {}, -1
     ),
 }
 Problem = tuple[State, str, str]
@@ -127,12 +139,17 @@ def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Prob
     """Return what is wrong, the worst first. Only the given measures are judged."""
     found = list(_faults(view))
     down = ", ".join(one.client_address for one in view.members if one.status is None)
+    largest_users = {
+        (LIMITS[one.reading["limit"]].measure, one.node_id): largest_user_of(one.reading)
+        for one in limits_of(view)
+    }
     for reading in readings_of(view):
         measure = measures.get(reading.name)
         if measure is not None and (state := reading.state(measure)):
             text = measure.words.format(reading.value)
             text = f"member {reading.member} {text}" if reading.member else text
             text = f"{text} ({down})" if reading.name == "down" else text
+            text += largest_users.get((reading.name, reading.member), "")
             found.append((state, text, reading.advice or measure.advice))
     return sorted(found, key=lambda problem: -problem[0])
 
@@ -177,6 +194,8 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
     if broken := view.best["broken"]:
         yield State.WARNING, f"broken resources: {broken}", _advice_for_broken(view)
     yield from _differences(up)
+    for text, advice in refusals(view):
+        yield State.CRITICAL, text, advice
 
 
 def _advice_for_broken(view: ClusterView) -> str:
@@ -245,6 +264,23 @@ def readings_of(view: ClusterView) -> Iterator[Reading]:
             limits = {State.CRITICAL: 1000 * timeout_s / 2}
             advice = _transfer_advice(view, member.sync_ms) if member is view.leader else ""
             yield Reading("sync", member.node_id, int(member.sync_ms), limits, advice)
+    yield from _of_limits(view)
+
+
+def _of_limits(view: ClusterView) -> Iterator[Reading]:
+    """Yield the worst usage and the earliest expiry among the limits without their own measure."""
+    percents, days = [], []
+    for reading, _, unix_s in limits_of(view):
+        if LIMITS[reading["limit"]].measure:
+            continue
+        if reading["expires_at"] is None:
+            percents.append(100 * reading["used"] // reading["max"])
+        else:
+            days.append(int((reading["expires_at"] - unix_s) / DAY_S))
+    if percents:
+        yield Reading("limits", 0, max(percents))
+    if days:
+        yield Reading("credentials", 0, min(days))
 
 
 def _stall_advice(member: MemberView) -> str:

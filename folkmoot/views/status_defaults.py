@@ -123,6 +123,8 @@ NO_STATUS: Status = {
     "broken": 0,
     "broken_resources": [],
     "replay_differences": [],
+    "limits": [],
+    "limits_refusing": [],
     "dead_links": [],
     "loop": {},
 }

@@ -2,17 +2,7 @@
 
 from __future__ import annotations
 
-
-def size(count_bytes: int | None) -> str:
-    """A size in bytes for people; "-" where it is unknown, or has no end (in memory)."""
-    if count_bytes is None or count_bytes >= 1 << 60:
-        return "-"
-    amount, unit = float(count_bytes), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024:
-            break
-        amount, unit = amount / 1024, larger
-    return f"{amount:.1f} {unit}" if amount < 10 and unit != "B" else f"{amount:.0f} {unit}"
+from folkmoot.core.diagnostics.sizes import size as size
 
 
 def duration(seconds: float | None) -> str:

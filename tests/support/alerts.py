@@ -32,6 +32,15 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "DiskLow": {"disk_low": ("0+0", "1+0")},
     "MemoryLow": {"memory_low": ("0+0", "1+0")},
     "ManyConnections": {"connections": ("7+0", "9+0"), "connections_limit": ("10+0",) * 2},
+    "LimitNear": {
+        'limit_usage_ratio{limit="resources"}': ("0.79+0", "0.8+0"),
+        'limit_usage_ratio{limit="connections"}': ("0.9+0",) * 2,
+    },
+    "LimitReached": {'limit_refusing{limit="resources"}': ("0+0", "1+0")},
+    "ClientCredentialEnds": {
+        'limit_expiry_timestamp_seconds{limit="client_token"}': ("2000000+0", "1000000+0"),
+        'limit_expiry_timestamp_seconds{limit="server_certificate"}': ("1000000+0",) * 2,
+    },
     "CertificateEnds": {"certificate_expiry_timestamp_seconds": ("2000000+0", "1000000+0")},
     "CertificateReloadFailed": {"certificate_reload_failed": ("0+0", "1+0")},
     "SlowTurns": {"turn_duration_seconds_count": ("0+9000",) * 2, SLOW: ("0+9000", "0+8999")},

@@ -6,7 +6,7 @@ With files it checks a recorded history instead: see `check_history.py`.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ import click
 from folkmoot.cli.common.argument_types import SECONDS
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError, UsageError
+from folkmoot.views.limits import LimitView, limits_of
 from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
@@ -80,6 +81,14 @@ def check(
       disk           MB free above the reserve          500
       certificate    days until expiry                   21         3
 
+    A cluster-wide limit that is refusing work, such as limits.resources_max, is critical.
+    Administrators also get notes on limits and quotas that are 80% used, and on client
+    credentials that expire within 21 days. These change the exit code only if you set a threshold:
+
+    \b
+      limits         % used of the fullest limit or quota
+      credentials    days until a client's token or certificate expires
+
     Thresholds for queues are off by default, and apply to each queue. With access control on, they
     need `read` on folkmoot/metrics, and only administrators see the name of the worst queue:
 
@@ -133,8 +142,11 @@ def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[s
             return _report(options, [(state, str(error), "")], [])
         problems, readings = await _check_queues(options, view, measures)
         problems = problems_of(view, measures) + problems
+        if (measures["limits"].limits or measures["credentials"].limits) and not limits_of(view):
+            text = "cannot check the limits: that needs admin permission and Folkmoot 0.8 or later"
+            problems.append((State.UNKNOWN, text, ""))
         problems.sort(key=lambda problem: _SEVERITY.index(problem[0]))
-        return _report(options, problems, [*readings_of(view), *readings])
+        return _report(options, problems, [*readings_of(view), *readings], limits_of(view))
 
     return running.run(main)
 
@@ -176,11 +188,21 @@ def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
     return found
 
 
-def _report(options: Options, problems: list[Problem], readings: list[Reading]) -> int:
+def _report(
+    options: Options,
+    problems: list[Problem],
+    readings: list[Reading],
+    limits: Sequence[LimitView] = (),
+) -> int:
     state, texts = problems[0][0] if problems else State.OK, [text for _, text, _ in problems]
     values = {f"{one.name}_{one.member}" if one.member else one.name: one.value for one in readings}
     line = f"FOLKMOOT {state.name} - {'; '.join(texts) or 'the cluster serves'}"
+    line += "".join(f"; note: {one.text}" for one in limits if one.is_advance_warning)
+    line = line.replace("|", r"\x7c")  # a bar in a name would start the performance data
     if values:
         line += " | " + " ".join(f"{name}={value}" for name, value in values.items())
-    options.out.show({"state": state.name, "problems": texts, "values": values}, line)
+    result: dict[str, object] = {"state": state.name, "problems": texts, "values": values}
+    if warnings := [one.row() for one in limits if one.reading["state"] != "ok"]:
+        result["limits"] = warnings
+    options.out.show(result, line)
     return state

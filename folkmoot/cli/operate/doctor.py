@@ -46,11 +46,14 @@ def doctor(options: Options, /, **given: Any) -> int:
     elections and lost sessions of the last five minutes. It does not measure the round trips of
     clients. For an administrator, or without TLS, it also checks each running member's settings,
     system resources and state machine versions, and reports dead letters, queues whose jobs are
-    failing, and jobs that have kept others waiting for a minute.
+    failing, and jobs that have kept others waiting for a minute. It warns an administrator of
+    limits and quotas that are 80% used, and of client credentials that expire within 21 days.
 
     With a server's options, it checks settings, memory, swap, the data directory, fsync time,
     certificates, the keyring and host names. Before startup, it also checks ports and the open file
     limit.
+
+    On shared://, it also checks the directory's location, file system, free space and fsync time.
 
     With --json, each finding has about, state, topic, text and advice.
     """
@@ -84,7 +87,7 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
     from folkmoot.core.server.self_report import host_facts, settings_of
     from folkmoot.core.version import __version__
 
-    checkup, server = _check_up(options, given)
+    checkup, server = _check_up(options, given, hides_names=True)
     made_at = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     here = {"version": __version__, "host": host_facts()}
     if server is not None:
@@ -111,13 +114,15 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
     options.out.show({"file": str(file), "reports": whole}, str(file))
 
 
-def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeConfig | None]:
+def _check_up(
+    options: Options, given: dict[str, Any], *, hides_names: bool = False
+) -> tuple[Checkup, NodeConfig | None]:
     from folkmoot.cli.common.machines import load_machines
     from folkmoot.cli.operate.doctor_checkup import HERE, Checkup
     from folkmoot.views.diagnosis import Finding
     from folkmoot.views.problems import State
 
-    checkup, server = Checkup(), None
+    checkup, server = Checkup(hides_names=hides_names), None
     # An operator's certificate in the environment is for asking; it is not the server's.
     operator = _operators_certificate()
     del given["log_level"]

@@ -16,6 +16,7 @@ from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, best_infor
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.limits import without_names
 from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError
 from folkmoot.transport.credentials import NODE, credentials_in
 from folkmoot.views import diagnosis
@@ -40,6 +41,8 @@ class Checkup:
     view: ClusterView | None = None
     queue_findings: list[Finding] = attrs.field(factory=list)
     """Kept apart because they name queues, which a bug report must not."""
+    hides_names: bool = attrs.field(default=False, kw_only=True)
+    """Whether to omit clients and prefixes from the findings about limits, for a bug report."""
     _is_server: bool = False
     """It asks with a server's certificate, which is told the status only."""
     _is_shared: bool = False
@@ -106,6 +109,8 @@ class Checkup:
                     judged("answer", member.trouble, advice, warns=True)
                 ]
             else:
+                if self.hides_names:
+                    member.status["limits"] = without_names(member.status["limits"])
                 clock = diagnosis.of_clock(member.status["unix_s"], asked_s, answered_s)
                 more = await self._ask_member(member, timeout_s)
                 self.findings[f"member {member.node_id}"] = [clock, *more]

@@ -5,6 +5,8 @@ to the server's log, and an `Audited` (`audit.py`) to the audit trail. Read thos
 other modules are independent helpers:
 
     status            the type of a server's status
+    limits            the table of everything that fills up or expires
+    sizes             formats byte counts
     loggers           the library's loggers
     reminder          backoff for a warning that repeats
     printable         escapes external text, which must pass through it before being displayed

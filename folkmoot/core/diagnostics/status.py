@@ -11,12 +11,13 @@ status, so a key that contains names or other clients' usage must be listed in `
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 UNNAMED: Mapping[str, Sequence[object]] = {
     "broken_resources": [],
     "differing_resources": [],
     "replay_differences": [],
+    "limits": [],
 }
 """Empty replacements for the keys that only administrators may see."""
 
@@ -192,6 +193,30 @@ class StorageSection(TypedDict):
     storage: StorageStatus
 
 
+class LimitReading(TypedDict):
+    """A measurement of one row of the table in `limits.py`."""
+
+    limit: str
+    state: Literal["ok", "near", "reached"]
+    used: int
+    max: int
+    expires_at: float | None
+    """In Unix seconds. If this is set, `used` and `max` are 0."""
+    client: str
+    """The owner of a quota or credential, or the largest user of another limit. May be empty."""
+    prefix: str
+    """The name prefix with the most resources. May be empty."""
+
+
+class LimitSection(TypedDict):
+    """Everything that fills up or expires."""
+
+    limits: list[LimitReading]
+    """The worst reading of each limit, each followed by that limit's other warnings."""
+    limits_refusing: list[str]
+    """The cluster-wide limits that are refusing work. Every client may see these."""
+
+
 class BrokenResource(TypedDict):
     """A resource whose state machine has failed."""
 
@@ -234,7 +259,12 @@ class LoopStatus(TypedDict, total=False):
 
 
 class Sections(
-    MembershipSection, UpgradeSection, ComparisonSection, ConnectionSection, StorageSection
+    MembershipSection,
+    UpgradeSection,
+    ComparisonSection,
+    ConnectionSection,
+    StorageSection,
+    LimitSection,
 ):
     """The keys that the components of a replica contribute to the status."""
 

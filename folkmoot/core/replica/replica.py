@@ -40,6 +40,7 @@ from folkmoot.core.replica.admin.status import StatusReport
 from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
+from folkmoot.core.replica.maintenance.limit_survey import LimitSurvey
 from folkmoot.core.replica.maintenance.members import MemberMaintenance
 from folkmoot.core.replica.maintenance.scheduler import Maintenance
 from folkmoot.core.replica.maintenance.state_comparison import StateComparison
@@ -309,6 +310,8 @@ class Replica:
         members = MemberStatus(
             local, self.lifecycle, self.peer_handshake, self.member_changes, snapshots.sender
         )
+        self.limits = LimitSurvey(local, self.table, self.space)
+        self.limits.certificate_expiry = lambda: self.report.certificate()[0]
 
         def sections() -> Sections:
             return {
@@ -317,6 +320,7 @@ class Replica:
                 **self.comparison.status(),
                 **self.table.status(),
                 **self.storage_tasks.status(),
+                **self.limits.status(),
             }
 
         self.report = StatusReport(
@@ -341,6 +345,7 @@ class Replica:
             self.processes,
             self.gate,
             self.access_control,
+            self.limits,
         )
 
     def _continue_request(self, read: PendingRead) -> None:

@@ -20,6 +20,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.limits import LimitWarning, describe, without_names
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.system import host
 
@@ -46,6 +47,8 @@ class RecentEvents:
                 f"{at.f_code.co_qualname}:{line}" for at, line in walk_tb(cause.__traceback__)
             ]
             self.add(f"{type(event).__name__}: {type(cause).__name__} in {' > '.join(places)}")
+        elif isinstance(event, LimitWarning):
+            self.add(describe(without_names([event.reading])[0], event.unix_s))
         else:
             self.add(str(event))
 
@@ -71,6 +74,16 @@ def host_facts() -> dict[str, Any]:
         "cores": os.cpu_count(),
         **host.usage(),
     }
+
+
+def memory_use() -> tuple[int, int] | None:
+    """Return the bytes that this process uses, and how many more it may take.
+
+    Returns None except on Linux, because other systems grow their swap space on demand.
+    """
+    usage = host.usage() if sys.platform == "linux" else {}
+    used, free = usage.get("resident_bytes"), usage.get("memory_free_bytes")
+    return (int(used), int(free)) if used and free is not None else None
 
 
 @cache

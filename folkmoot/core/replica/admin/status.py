@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Annotated
 
+from folkmoot.core.diagnostics.limits import without_names
 from folkmoot.core.diagnostics.status import (
     UNNAMED,
     BrokenResource,
@@ -120,6 +121,7 @@ class StatusReport:
             **found,
             "storage": found["storage"] | {"directory": ""},
             **UNNAMED,
+            "limits": without_names(found["limits"]),
             "has_leader": self._local.raft.leader is not None,
             "is_leader": self._local.raft.leader == self._local.node_id,
             "sessions_lost": self._counts.sessions_lost,
@@ -175,9 +177,11 @@ class StatusReport:
             one.type_name
             for one in islice(self._local.multiplexer.directory.resources.values(), COUNTED_MAX)
         )
+        metrics = self.metrics(now)
         return {
-            **self.metrics(now),
+            **metrics,
             **self.history(now),
+            "limits": metrics["limits"],  # without names
             **self.self_report(),
             "deadlines": self._local.multiplexer.deadline_count,
             "resource_types": dict(kinds),

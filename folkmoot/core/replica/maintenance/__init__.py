@@ -10,6 +10,7 @@ Start with `scheduler.py`, then read the tasks:
 - `storage.py` measures free space, and drives compaction and snapshot transfers. `rescue.py`
   decides which old files to preserve for recovery.
 - `members.py` reacts to configuration changes, and drives the `membership` package.
+- `limit_survey.py` measures what fills up or expires, and `largest_users.py` finds the cause.
 - `fault_reporter.py` reports failed state machines through the log.
 - `state_comparison.py` detects diverged replicas, and `version_check.py` detects incompatible
   versions of a custom state machine. `Applier` drives these two, because members must compare their

@@ -14,6 +14,7 @@ import math
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
+from folkmoot.core.replica.maintenance.limit_survey import LimitSurvey
 from folkmoot.core.replica.maintenance.members import MemberMaintenance
 from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
@@ -41,6 +42,7 @@ class Maintenance:
         processes: ProcessWatch,
         gate: CommandGate,
         access_control: AccessControl,
+        limits: LimitSurvey,
     ) -> None:
         self._local = local
         self._timer = timer
@@ -51,6 +53,7 @@ class Maintenance:
         self._processes = processes
         self._gate = gate
         self._access_control = access_control
+        self._limits = limits
         self._outstanding = router.outstanding
         self.awaits_leader_ready = False
         """Whether this server is the leader, but is not yet ready to propose."""
@@ -83,6 +86,7 @@ class Maintenance:
         raft, timer = self._local.raft, self._timer
         self._storage.after(now, applicable)
         self._local.history.turn(raft.state, self._router.counts.sessions_lost, now)
+        self._limits.turn(now)  # needs no deadline, because storage maintenance runs regularly
         timer.due_at = now if timer.was_requested else self._deadline(now)
         self.awaits_leader_ready = raft.role is Role.LEADER and not raft.is_leader_ready
         self.awaits_deadline = self._router.is_deadline_in_log

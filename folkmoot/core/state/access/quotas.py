@@ -21,6 +21,7 @@ same charge until `TALLY_LEVEL` is active.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from folkmoot.core.errors import LimitExceeded
@@ -111,13 +112,28 @@ class Quotas:
 
     def usage_of(self, identity: str) -> dict[str, int]:
         """Return an identity's current usage, by quota name."""
-        return {
-            "sessions": self._sessions.count_charged_to(identity),
-            "resources": self.created[identity],
-            "bytes": self._bytes_of(identity).total(),
-            "watches": self._sessions.watches.of(identity).total(),
-            "leases": len(self._sessions.leases.by_identity.get(identity, ())),
+        names = "sessions", "resources", "bytes", "watches", "leases"
+        return {name: self.used(identity, name) for name in names}
+
+    def used(self, identity: str, what: str) -> int:
+        """Return an identity's current usage of the quota named `what`, which is not "rate"."""
+        sessions = self._sessions
+        counters: dict[str, Callable[[], int]] = {
+            "sessions": lambda: sessions.count_charged_to(identity),
+            "resources": lambda: self.created[identity],
+            "bytes": lambda: self._bytes_of(identity).total(),
+            "watches": lambda: sessions.watches.of(identity).total(),
+            "leases": lambda: len(sessions.leases.by_identity.get(identity, ())),
         }
+        return counters[what]()
+
+    def identities(self) -> set[str]:
+        """Return the identities that have a live session, a lease or a resource."""
+        return {*self._charged, *self._sessions.by_identity, *self._sessions.leases.by_identity}
+
+    def resources_of(self, identity: str) -> Collection[Resource]:
+        """Return the resources that an identity has created, or written to under a quota."""
+        return self._charged.get(identity, ())
 
     def check(self, identity: str, what: str, used: int) -> None:
         """Raise LimitExceeded if `used` has reached the identity's quota named `what`."""

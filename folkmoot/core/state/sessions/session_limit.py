@@ -77,6 +77,12 @@ class Places:
         """Whether there is room for an administrator's session."""
         return len(self._sessions) < self._sessions_max + RESERVED
 
+    def lowest_limit(self) -> int:
+        """Return the total number of sessions at which the busiest origin is refused another."""
+        if any(map(self._has_many, self._origins)):
+            return self._sessions_max // 4 * 3
+        return self._sessions_max
+
     def refusal(self, origin: str) -> str | None:
         """Return why this origin cannot open another session, or None if it can."""
         count, most = len(self._sessions), self._sessions_max
