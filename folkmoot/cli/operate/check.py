@@ -154,13 +154,13 @@ def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[s
 async def _check_queues(
     options: Options, view: ClusterView, measures: Mapping[str, Measure]
 ) -> tuple[list[Problem], list[Reading]]:
-    from folkmoot.cli.common.members import STATUS_TIMEOUT_S, best_informed
+    from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_best_informed
 
     if not any(measures[name].limits for name in QUEUE_MEASURES):
         return [], []
     try:
-        async with best_informed(view, options.timeout_or(STATUS_TIMEOUT_S)) as talk:
-            return await check_queues(talk.ask, measures)
+        timeout_s = options.timeout_or(STATUS_TIMEOUT_S)
+        return await ask_best_informed(view, timeout_s, lambda one: check_queues(one.ask, measures))
     except BadCommand:
         return [(State.UNKNOWN, "this server does not count jobs: upgrade it", "")], []
     except FolkmootError as error:

@@ -12,7 +12,7 @@ import attrs
 
 from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.exits import OTHER_RELEASE
-from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, best_informed, look
+from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_best_informed, ask_member, look
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
 from folkmoot.core.config import NodeConfig
@@ -86,6 +86,8 @@ class Checkup:
                 self.findings[CLUSTER].append(diagnosis.of_voters(len(server.members)))
         elif self.view is not None and own is not None:
             self.findings[HERE].append(diagnosis.of_certificate(own.current().ends_at - _unix_s()))
+        if server is None and self.view is not None and (root := shared_path(options.url)):
+            self.findings[HERE] += doctor_host.examine_shared(root)
 
     def _try_as_server(self, options: Options, server: NodeConfig) -> None:
         """The operator's certificate is accepted; the server's may not be."""
@@ -167,8 +169,7 @@ def is_silence(error: FolkmootError) -> bool:
 
 async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:
     try:
-        async with best_informed(view, timeout_s) as talk:
-            return await diagnose_queues(talk.ask)
+        return await ask_best_informed(view, timeout_s, lambda talk: diagnose_queues(talk.ask))
     except BadCommand:
         return [Finding(State.UNKNOWN, "jobs", "this server does not count jobs", _UPGRADE)]
     except FolkmootError as error:
