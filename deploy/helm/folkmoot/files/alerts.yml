@@ -89,6 +89,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will soon refuse clients."
           description: "Raise `limits.connections_max` and `ulimit -n`."
+      - alert: FolkmootLimitNear
+        expr: >-
+          max by (job, limit) (folkmoot_limit_usage_ratio{limit!="connections"}) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has used at least 80% of a limit: {{ $labels.limit }}."
+          description: "`folkmoot doctor` names the client or prefix, and the remedy."
+      - alert: FolkmootLimitReached
+        expr: max by (job, limit) (folkmoot_limit_refusing) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} is refusing work at a limit: {{ $labels.limit }}."
+          description: "`folkmoot doctor` names the client or prefix, and the remedy."
+      - alert: FolkmootClientCredentialEnds
+        expr: >-
+          min by (job, limit) (folkmoot_limit_expiry_timestamp_seconds{limit!="server_certificate"})
+          - time() < 21 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A token or certificate of a client of {{ $labels.job }} expires within three weeks."
+          description: "`folkmoot doctor` names the client, and the remedy. If it names none, renew the certificate of Prometheus."
       - alert: FolkmootCertificateEnds
         expr: folkmoot_certificate_expiry_timestamp_seconds - time() < 21 * 86400
         for: 5m
