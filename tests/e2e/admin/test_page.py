@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import time
 
@@ -144,9 +145,23 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
         expect(page.get_by_role("alert")).to_contain_text("wages" if "=" in place else "'admin'")
     page.get_by_role("button", name="Sign out").click()
     sign_in(scene.run("token issue me"))
+    check_busiest_client(scene)
     scene.go("resource?name=x")
     scene.do(scene.part("Holders"), "Break lock", "was taken")
     assert holder.wait() == 79
+
+
+def check_busiest_client(scene: Scene) -> None:
+    """The client is connected to the leader, so the follower must fetch its rates from there."""
+    url = f"folkmoot://{scene.cluster.server(scene.leader).member.client_address}"
+    writer = scene.start("importer", f"bench --seconds 60 --tasks 1 --url {url}")
+    scene.go("sessions")
+    busiest = scene.part("Busiest clients").get_by_role("row").nth(1)
+    expect(busiest).to_contain_text("importer")
+    expect(busiest.locator("[data-label='Writes/s']")).to_have_text(re.compile("^[1-9]"))
+    scene.click("importer")
+    expect(scene.page.locator("dl")).to_contain_text(re.compile("Writes/s[1-9]"))
+    writer.terminate()
 
 
 def test_a_lease_is_found_from_its_lock_and_revoked(scene: Scene) -> None:

@@ -43,9 +43,9 @@ class SessionRequests:
         local: LocalMember,
         outstanding: OutstandingCommands,
         meter: WorkMeter,
-        table: ConnectionTable | None = None,
+        table: ConnectionTable,
     ) -> None:
-        self._table = table or ConnectionTable(0)
+        self._table = table
         self._local = local
         self._outstanding = outstanding
         self._meter = meter

@@ -5,6 +5,7 @@ import pytest
 from folkmoot.core.state.sessions import hash_secret
 from tests.support import invariants
 from tests.support.core.scratch import named
+from tests.support.state.access import DENIED, World, code
 from tests.support.state.leases import new_log, open_lease, scope
 
 LOCK = named("l", "lock")
@@ -70,3 +71,19 @@ def test_only_an_unused_resource_is_deleted(prepare, use):
     assert (log.mux.directory.named("l") is None) == (use is None)
     invariants.check(log.mux)
     assert log.replay().digest() == log.mux.digest()
+
+
+def test_sizes_and_deletions_follow_the_access_rules():
+    world = World(mine="read", shown="read")
+    world.rule("mine", "delete")
+    owner = world.as_("client/root")
+    names = "hidden", "mine", "shown"
+    ids = [owner.do(named(name, "map"), "set", "k", b"v")[0] for name in names]
+    owner.close()
+    listed = [
+        (row[0], may_delete) for row, _, _, may_delete in world.ask(0, "list_usage", "", "", 9)
+    ]
+    assert listed == [("mine", True), ("shown", False)]
+    world.mux.levels = {"": 7}
+    assert [code(world.as_().do(0, "delete_unused", one)) for one in ids] == [DENIED, None, DENIED]
+    assert [*world.mux.directory.resources] == [ids[0], ids[2]]
