@@ -58,6 +58,7 @@ RELEASES = {
             "quota checks do not defer commands",
             "the ensure_expiry option",
             "deleting resources by prefix",
+            "sessions follow a renewed token",
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),

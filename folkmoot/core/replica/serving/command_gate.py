@@ -140,7 +140,8 @@ class CommandGate:
         if self._feature_gate.is_needed:
             group = self._feature_gate.sift(connection, group, now)
         if group.count < count:
-            self._refuse(connection, first + group.count, FINISHING, _DEFERRED)
+            why = self._feature_gate.warning or _DEFERRED
+            self._refuse(connection, first + group.count, FINISHING, why)
             if not group.count:
                 return
         if self._access_control.record is not None:
