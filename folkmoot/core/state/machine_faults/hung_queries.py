@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness.
 
-A client drops its connection to a silent server long before the query is interrupted. It therefore
-misses the error, and resends the query on each new connection, which would never end.
+A client gives up its connection or session long before the query is interrupted. It therefore
+misses the error, and resends the query each time that it reconnects, which would never end.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class HungQueries:
 
     def __init__(self) -> None:
         self.errors: dict[str, tuple[object, CommandError]] = {}
-        """The connection that sent each query, and the query's error, by `key`."""
+        """The connection and session that sent each query, and the query's error, by `key`."""
         self._expires_at = 0.0
 
     @staticmethod
@@ -37,18 +37,18 @@ class HungQueries:
             reference = resources[reference].name
         return repr((identity, reference, name, args))
 
-    def add(self, key: str, connection: object, error: CommandError, now: float) -> None:
+    def add(self, key: str, sender: object, error: CommandError, now: float) -> None:
         """Remember the error of an interrupted query, without its traceback."""
-        self.errors[key] = connection, type(error)(str(error))
+        self.errors[key] = sender, type(error)(str(error))
         self._expires_at = now + RESEND_S
 
-    def check(self, key: str, connection: object, now: float) -> None:
-        """Raise the query's earlier error, unless this connection has received that already."""
+    def check(self, key: str, sender: object, now: float) -> None:
+        """Raise the query's earlier error, unless this sender has received that already."""
         if now >= self._expires_at:
             self.errors.clear()
         elif key in self.errors:
-            sender, error = self.errors[key]
-            if sender is not connection:
+            first_sender, error = self.errors[key]
+            if sender != first_sender:
                 raise error.with_traceback(None)
             del self.errors[key]
 
