@@ -65,7 +65,7 @@ from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
-from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
+from folkmoot.core.server.self_report import RecentEvents, host_facts, memory_use, settings_of
 from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.server.unsynced_tail import recover_tail
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
@@ -323,6 +323,8 @@ class Server:
             self.replica = await self._run_steps("restoring the state", steps)
         except RemoteProtocolError as error:  # log entries use the wire's decoders
             raise StorageError(f"{config.data_dir}: {error}") from error
+        if self.replica.local.is_persistent:
+            self.replica.limits.memory = memory_use
         self.loop = MemberLoop(self.replica, self.disk.housekeeping, self._receive)
         self.incoming = IncomingLinks(
             self.replica, config.limits, self.clock, self.wakeup.set, self._peer_greeted
