@@ -112,6 +112,8 @@ def export(
     """
     if not (names or prefixes or everything):
         raise click.UsageError("name the resources to export, or pass --prefix or --all")
+    if before == 0:
+        raise click.UsageError("--before 0: indexes start at 1; pass the one that `explain` shows")
     if directory is not None and before is None:
         raise click.UsageError("--data requires --before: pass the index that `explain` shows")
     if backup is not None and before is not None:

@@ -130,6 +130,7 @@ def test_a_follower_with_custom_machines_exports_to_standard_output(tmp_path):
     [
         ("export m --before 5", "--data DIR"),
         ("export m --before 5 --data nowhere", "not a Folkmoot data directory"),
+        ("export m --before 0", "indexes start at 1"),
         ("export m --data data", "requires --before"),
         ("export m --backup b.fm --before 5", "either"),
         ("export m --backup b.fm", "does not exist"),

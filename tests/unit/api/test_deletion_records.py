@@ -59,6 +59,10 @@ def node(tmp_path, monkeypatch):
         ("map", "delete_many", lambda _, r: r.delete_many([*KEYS, "absent"])),
         ("multi_map", "delete_prefix", lambda _, r: r.delete("secret")),
         ("tree", "delete", lambda _, r: r.delete("/secret", recursive=True)),
+        *(
+            (kind, None, lambda cluster, _: cluster.delete("r"))
+            for kind in ("map", "list", "queue")
+        ),
     ],
 )
 async def test_a_deletion_has_its_client_index_and_count(node, tmp_path, kind, operation, delete):
@@ -73,6 +77,24 @@ async def test_a_deletion_has_its_client_index_and_count(node, tmp_path, kind, o
     found = [record.get(field) for field in ("name", "client", "operation", "count", "index")]
     assert found == ["r", "ann", operation, 3, event.index]
     assert "secret" not in line + repr(event)
+
+
+async def test_dead_letters_and_the_backlog_of_a_cursor_are_audited(node, tmp_path):
+    async with node, folkmoot.open(f"folkmoot://{node.client_address}") as cluster:
+        jobs, news = cluster.queue("jobs", attempts=1), cluster.topic("news", count=1)
+        async with news.cursor("secret", since=0):
+            pass
+        for n in range(3):
+            await news.publish(n)
+            await jobs.put(n)
+            async with jobs.take() as job:
+                await job.fail()
+        await jobs.discard()
+        await news.delete_cursor("secret")
+        assert (await cluster.explain("jobs")).happenings[-1].text.endswith("dead letters (3)")
+    records = map(json.loads, (tmp_path / "resources.jsonl").read_text().splitlines())
+    counts = {one["operation"]: one["count"] for one in records if one["event"] == "bulk deletion"}
+    assert counts == {"discard": 3, "delete_cursor": 2}
 
 
 async def test_nothing_is_recorded_if_nothing_is_deleted(node, tmp_path):

@@ -16,6 +16,8 @@ CASES = [
     ("lock l --lease env", "--session-timeout 9", 0),
     ("lock l --lease env", "--grace 1", 0),
     ("export --all", "--prefix m", 0),
+    ("export --all", "--machine a:B", 0),
+    ("export --all", "--decrypt-with keys", 0),
     ("status", "--interval 3", 0),
     ("log inspect .", "--values", 2),
     ("snapshot save absent/b.fm", "--machine a:B", 2),
