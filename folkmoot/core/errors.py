@@ -462,6 +462,18 @@ class StorageCorrupt(StorageError):
     code = "storage_corrupt"
 
 
+class ReplayMismatch(StorageError):
+    """A custom machine's new code would change what earlier commands did, so it cannot start.
+
+    The data is unchanged, and the previous code still opens it. The message names the command or
+    resource, and the remedies.
+    """
+
+    code = "folkmoot.replay_mismatch"  # the prefix leaves the plain name to custom machines
+    index: int | None = None
+    """The log index of the difference, or `None` if another process ran the replay."""
+
+
 class StorageFull(StorageError):
     """A server is out of disk space or memory, or nearly so. The command was not applied.
 

@@ -13,6 +13,8 @@ Read the modules in this order:
 3. `recover.py` combines those two after a loss of quorum, and then exchanges the directories.
 4. `trial.py` checks new state machine code against the data. `trial_process.py` runs that check in
    a child process, with the help of `machines.py`, `entries.py` and `hang_watch.py`.
+5. `lost_attributes.py` compares machines before and after a trial's snapshot, and
+   `needed_machines.py` finds the machines that a directory needs without replaying it.
 
 May import `core`, `primitives` and the layers below them.
 """

@@ -28,7 +28,6 @@ from folkmoot.core.storage.backups.live_copy import (
 )
 from folkmoot.core.storage.backups.rescue_folder import replay_manifest
 from folkmoot.core.storage.disk.files import DirectoryFiles, Files
-from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.log_store import LogStore
@@ -124,6 +123,8 @@ def _replay(reporter: Reporter, member: StoppedMember, replay: Replay) -> None:
     with reporter.progress("applying the log", member.log_entries, "entries") as bar:
         for batch in replay.apply():
             bar.update(batch.first_index - member.store.compaction.index)
+    for warning in replay.warnings:
+        reporter.notice(warning)
     member.store.skip_lost_tail()  # so that even the smallest bump reuses no token
     deque(replay.apply(), maxlen=0)
     with reporter.progress("compacting", 0) as bar:
@@ -182,7 +183,7 @@ def earlier_members(
 ) -> dict[int, Callable[[], AbstractContextManager[StoppedMember]]]:
     """Return a way to open the member at each of its snapshots, by their index, oldest first.
 
-    The server may be running.
+    Each is a copy in memory. The directory is not locked, so its server can run or start.
     """
     files = _open(config, directory)
 
@@ -190,9 +191,7 @@ def earlier_members(
     def open_at(point: int) -> Iterator[StoppedMember]:
         yield _member(directory, open_from(files, config.storage, point), config, machines)
 
-    *earlier, latest = restore_points(files)
-    current = partial(any_member, config, directory, machines, MemoryFiles(), entry=latest + 1)
-    return {**{point: partial(open_at, point) for point in earlier}, latest: current}
+    return {point: partial(open_at, point) for point in restore_points(files)}
 
 
 def _open(config: NodeConfig, directory: Path) -> Files:

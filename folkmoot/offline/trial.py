@@ -19,6 +19,7 @@ from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.storage.backups.live_copy import open_copy
 from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
+from folkmoot.offline.lost_attributes import attribute_hashes, lost_attributes
 
 
 class Trial(Replay):
@@ -38,7 +39,8 @@ class Trial(Replay):
     def steps(self, singly_from: int | None = None) -> Iterator[Batch | None]:
         """Run the whole trial. Yield each batch before applying it, and None after the last.
 
-        `singly_from` is passed to `apply`. Raises EntryFault, MachineFault or MachineMissing.
+        `singly_from` is passed to `apply`. Raises EntryFault, MachineFault, MachineMissing or
+        ReplayMismatch.
         """
         deque(self.restore(), maxlen=0)
         yield from self.apply(singly_from)
@@ -46,16 +48,21 @@ class Trial(Replay):
         self.save_and_restore()
 
     def save_and_restore(self) -> None:
-        """Check that custom machines can save their state and load it. Call this after `apply`."""
+        """Check that custom machines can save their state and load it. Call this after `apply`.
+
+        Attributes that do not survive are added to `warnings`.
+        """
         if all(map(is_built_in, self._registry.machines.values())):
             return
         try:
             deque(self.compact(), maxlen=0)
+            before = attribute_hashes(self.state)
             del self.state  # or both states would be in memory
             deque(self.restore(), maxlen=0)
         except MachineFault as error:
             error.fault = None  # it refers to the copy, so it cannot be quarantined
             raise
+        self.warnings += lost_attributes(before, self.state)
 
 
 def trial_on_copy(config: NodeConfig, registry: Registry) -> Trial:
@@ -66,7 +73,10 @@ def trial_on_copy(config: NodeConfig, registry: Registry) -> Trial:
 
 
 def try_machines(config: NodeConfig, registry: Registry) -> None:
-    """Run a trial on a copy, in this process. Raises MachineFault or MachineMissing."""
+    """Run a trial on a copy, in this process.
+
+    Raises MachineFault, MachineMissing or ReplayMismatch.
+    """
     try:
         deque(trial_on_copy(config, registry).steps(), maxlen=0)
     except EntryFault as fault:

@@ -28,7 +28,7 @@ from typing import Any, Self
 import attrs
 
 from folkmoot.core.config import Member, NodeConfig
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.errors import FolkmootError, ReplayMismatch
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.replica.admin.status import BROKEN_MAX
 from folkmoot.core.server.replay import EntryFault
@@ -96,6 +96,8 @@ class TrialResult:
     """The index, resource ID and call to quarantine so that a server can pass the failure."""
     broken: dict[str, str] = attrs.field(factory=dict)
     """The names and faults of up to `BROKEN_MAX` resources that were already broken."""
+    warnings: Sequence[str] = ()
+    """Findings that would not stop a server, such as a different state or lost attributes."""
     error: BaseException | None = None
     """The exception that ended the trial, if any. Only its class and message are preserved."""
     is_finished: bool = False
@@ -253,6 +255,9 @@ def run_and_report(
                 send(batch=batch.first_index, last=trial.last_index)
                 if request.singly_from:
                     send(**_entry_report(trial, batch, batch.first_index))
+        except ReplayMismatch as error:
+            send(entry=None, mark=None, fault=f"{type(error).__name__}: {error}", error=error)
+            return False
         except (EntryFault, MachineFault) as error:
             cause: BaseException = error
             if isinstance(error, EntryFault):
@@ -267,6 +272,8 @@ def run_and_report(
                 error=cause,
             )
             return False
+        if trial.warnings:
+            send(warnings=trial.warnings)
     return True
 
 

@@ -185,6 +185,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
         ExitCode.STORAGE,
         "`folkmoot status` shows each server's free space",
     ),
+    (errors.ReplayMismatch, ExitCode.INTERNAL, ""),
     (errors.StorageError, ExitCode.STORAGE, ""),
     (errors.UsageError, ExitCode.USAGE, ""),
     (errors.FolkmootError, ExitCode.REFUSED, ""),

@@ -18,15 +18,17 @@ from folkmoot.cli.operate import doctor_host
 from folkmoot.cli.operate.doctor_checkup import is_silence
 from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.errors import ConfigError, FolkmootError, StorageError
 from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.core.state.machine_faults import MachineMissing
+from folkmoot.offline.needed_machines import check_machines
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.shared.standalone import with_default_addresses
 
 
 def check_server(options: Options, config: NodeConfig, machines: Sequence[type[Machine]]) -> None:
     """Report success, or raise CannotStart with every obstacle. Changes nothing."""
-    Registry.of([*BUILTIN_MACHINES, *machines])  # rejects conflicting machines
+    registry = Registry.of([*BUILTIN_MACHINES, *machines])  # rejects conflicting machines
     if config.is_embedded:
         config = with_default_addresses(config)
     status: Mapping[str, Any] = {}
@@ -58,7 +60,30 @@ def check_server(options: Options, config: NodeConfig, machines: Sequence[type[M
     text = "the configuration is valid"
     if others and not status:
         text += ", but no other member responded to confirm it"
-    options.out.show({"valid": True, "cluster_reached": bool(status)}, text)
+    verdict: dict[str, object] = {"valid": True, "cluster_reached": bool(status)}
+    if warning := _machine_warning(config, registry):
+        options.notice(f"warning: {warning}")
+        verdict["warnings"] = [warning]
+    options.out.show(verdict, text)
+
+
+def _machine_warning(config: NodeConfig, registry: Registry) -> str:
+    """Return a warning if the data needs a machine that was not given, or else "".
+
+    It is not an error, because a script may pass --machine to the server but not to its check.
+    """
+    try:
+        check_machines(config, registry)
+    except MachineMissing as error:
+        return (
+            f"the server would not start with these options: {error.problem}. Pass --machine "
+            "MODULE:CLASS for each custom machine, to the server and to this check"
+        )
+    except ConfigError as error:
+        return f"the server would not start with these options: {error}"
+    except StorageError as error:
+        return f"the data could not be checked for custom machines: {error}"
+    return ""
 
 
 def _other_members(config: NodeConfig) -> list[str]:

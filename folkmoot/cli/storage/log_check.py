@@ -46,7 +46,10 @@ def _run(options: Options, request: TrialRequest) -> TrialResult:
         def show(done: int, total: int) -> None:
             bars.show(Progress("applying the log", done, total, "entries"))
 
-        return trial.wait(options.notice, None if options.json else show)
+        result = trial.wait(options.notice, None if options.json else show)
+    for warning in result.warnings:
+        options.notice(f"warning: {warning}")
+    return result
 
 
 # -- kept for callers of earlier releases ----------------------------------------------------------

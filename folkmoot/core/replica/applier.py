@@ -59,6 +59,8 @@ class Applier:
         self._comparison = comparison
         self._maintenance = maintenance
         self._drop_log = DropLog()
+        self.on_batch: Callable[[Batch, Applied, float], None] | None = None
+        """Called with each applied batch, its output and the time, before the output is used."""
         self.on_loss: Callable[[Applied], None] = lambda _: None
         """Called if an applied batch ended a session, dropped a session's events or broke a
         resource. It runs before any of that batch's results are sent to clients.
@@ -96,6 +98,8 @@ class Applier:
                     self._timings.delayed(Delay.APPLYING, began, applied_at)
                 if 2 * size_bytes >= BATCH_BYTES_MIN:  # small batches give unreliable timings
                     self._outstanding.pace(size_bytes, applied_at - began)
+                if self.on_batch is not None:
+                    self.on_batch(batch, applied, applied_at)
                 self._dispatch(applied, applied_at)
                 if batch.log_time >= self._comparison.due_at:
                     self._comparison.take()

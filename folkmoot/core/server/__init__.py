@@ -13,7 +13,7 @@ In reading order:
     the loop      server, member_loop
     the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail
     the network   incoming_links, peer, link_monitor
-    startup       startup, applied_log, missing_machines, joining, migration, downtime
+    startup       startup, applied_log, outcomes, missing_machines, joining, migration, downtime
     offline use   replay
     memory        memory_upkeep, garbage_collector
     reporting     audit_trail, progress_report, self_report

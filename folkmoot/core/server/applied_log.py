@@ -10,20 +10,28 @@ The record is written at a clean stop, unless the disk is full. A sole voter wit
 also writes it before each reply, without a sync: if that server is killed and restarts with a
 faulty machine, no other voter can correct it. The record covers only synced entries, because a
 crash may lose the others. Entries that are applied without a sync never change a custom machine.
+
+Changed code can also give an entry another effect without failing. Every member with custom
+machines and a data directory therefore records the outcome of each batch before it replies, and
+compares its next replay with those records (see `outcomes/`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Sequence
+from typing import TYPE_CHECKING
 
 from folkmoot.core.diagnostics.loggers import server as log
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.log_store import LogStore
+
+if TYPE_CHECKING:
+    from folkmoot.core.server.outcomes.recorder import Recorder
+    from folkmoot.core.server.outcomes.records import Difference
 
 
 def expect_success(state: Multiplexer, store: LogStore, reports: Reports, *, is_sole: bool) -> None:
@@ -39,6 +47,7 @@ class AppliedLog:
     def __init__(self, replica: Replica, store: LogStore) -> None:
         self._replica, self._store = replica, store
         self._recorded = _recorded_index(store)
+        self._recorder: Recorder | None = None
         self._has_warned = False
 
     def replay(self) -> Generator[tuple[int, int], None, None]:
@@ -48,26 +57,62 @@ class AppliedLog:
         skipped if this server has no custom state machines, because it then has no machine version
         to check before announcing it. The loop applies the entries instead, and the server can vote
         meanwhile.
+
+        Raises MachineFault or ReplayMismatch if changed code must not serve this log.
         """
-        replica, first = self._replica, self._store.compaction.index
-        if not all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):
-            replica.on_applied = self._record_if_sole
-        elif not self._is_sole:
+        replica, store = self._replica, self._store
+        if not replica.multiplexer.has_custom_types:
+            if self._is_sole:
+                yield from self._replay_to(self._recorded)
             return
-        last = replica.raft.last_index if self._is_sole else self._recorded
-        while replica.multiplexer.index < last:
-            replica.replay_towards(last)
-            yield replica.multiplexer.index - first, last - first
+        replica.on_applied = self._record_turn
+        if not replica.local.is_persistent:
+            yield from self._replay_to(self._recorded)
+            return
+        from folkmoot.core.server.outcomes.check import ReplayCheck  # would slow down every start
+        from folkmoot.core.server.outcomes.recorder import Recorder
+
+        check = ReplayCheck(store, replica.multiplexer, replica.raft.configuration)
+        recorder = Recorder(replica.local, store, check.fingerprints, check.differences)
+        replica.applier.on_batch = lambda batch, applied, now: recorder.add(
+            batch, applied, now, check.compare(batch, applied)
+        )
+        yield from self._replay_to(max(self._recorded, check.last_index))
+        self._recorder, replica.applier.on_batch = recorder, recorder.add
+        self._report(check.differences)
+        self._unless_full(recorder.save)
 
     def record_stop(self) -> None:
         """Durably record how far the log was applied. Call this after the server's loop ends."""
         self._record(durably=True)
+        if self._recorder is not None:
+            self._unless_full(self._recorder.save)
 
     @property
     def _is_sole(self) -> bool:
         return self._replica.raft.configuration.is_alone(self._replica.node_id)
 
-    def _record_if_sole(self) -> None:
+    def _replay_to(self, applied_before: int) -> Generator[tuple[int, int], None, None]:
+        """Apply the log up to `applied_before`, or all of it if this server is the sole voter."""
+        replica, first = self._replica, self._store.compaction.index
+        last = replica.raft.last_index if self._is_sole else applied_before
+        while replica.multiplexer.index < last:
+            replica.replay_towards(last)
+            yield replica.multiplexer.index - first, last - first
+
+    def _report(self, differences: Sequence[Difference]) -> None:
+        """Log a replay's differences, and list each in the status until a snapshot covers it."""
+        for one in differences:
+            log.error("%s", one.text, extra={"folkmoot_event": "machine"})
+        self._replica.report.replay_differences = lambda: [
+            {"name": one.name, "index": one.entry}
+            for one in differences
+            if one.entry > self._store.compaction.index
+        ]
+
+    def _record_turn(self) -> None:
+        if self._recorder is not None:
+            self._unless_full(self._recorder.flush)
         if self._replica.multiplexer.index <= self._store.durable_index and self._is_sole:
             self._record(durably=False)
 
@@ -78,8 +123,11 @@ class AppliedLog:
             return  # the existing record, or the snapshot, covers as much
         faults = replica.findings.found_after(store.compaction.index)
         record = AppliedRecord(index, replica.raft.log.term_at(index), faults)
+        self._unless_full(lambda: store.record_applied(record, durably=durably))
+
+    def _unless_full(self, write: Callable[[], None]) -> None:
         try:
-            store.record_applied(record, durably=durably)
+            write()
         except StorageFull as error:  # a member with a full disk must still run and stop
             if not self._has_warned:
                 log.warning("the next start cannot check its machines on recent entries: %s", error)

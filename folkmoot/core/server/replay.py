@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.errors import RemoteProtocolError, ReplayMismatch
 from folkmoot.core.protocol.batch import (
     COMMANDS_HEADER,
     FLAG_CONFIGURATION,
@@ -41,6 +42,9 @@ from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.transport.codec import unpack
 
+if TYPE_CHECKING:
+    from folkmoot.core.server.outcomes.check import ReplayCheck
+
 
 class EntryFault(Exception):
     """An entry could not be applied, and would stop a server. `__cause__` is the reason."""
@@ -65,6 +69,8 @@ class Replay:
         self._config = config
         self._registry = registry
         self.members: Configuration
+        self.warnings: list[str] = []
+        """Differences from the recorded outcomes that would not stop a server. Set by `apply`."""
 
     def restore(self) -> Generator[int, None, None]:
         """Restore the state from the snapshot, yielding the number of entries restored so far.
@@ -104,17 +110,32 @@ class Replay:
         """Apply the log after the snapshot, yielding each batch before it is applied.
 
         Starting with the batch that contains index `singly_from`, batches are split with
-        `single_entries`. Raises EntryFault.
+        `single_entries`. The earlier batches are compared with their recorded outcomes.
+
+        Raises EntryFault or ReplayMismatch.
         """
+        check = self._new_check()
         for whole in self._store.batches(self.state.index + 1):
             is_split = singly_from is not None and whole.last_index >= singly_from
             for batch in single_entries(whole) if is_split else (whole,):
                 yield batch
                 try:
-                    self.state.apply(batch)
+                    applied = self.state.apply(batch)
+                    if check is not None and not is_split:
+                        check.compare(batch, applied)
+                        self.warnings = [one.text for one in check.differences]
+                except ReplayMismatch:
+                    raise
                 except Exception as error:
                     raise EntryFault(batch, self.state.entry) from error
                 batch.release()
+
+    def _new_check(self) -> ReplayCheck | None:
+        if not self.state.has_custom_types:
+            return None
+        from folkmoot.core.server.outcomes.check import ReplayCheck  # would slow down every start
+
+        return ReplayCheck(self._store, self.state, self.members)
 
     def compact(self) -> Generator[int, None, None]:
         """Save the current state as the snapshot, yielding the number of bytes written so far."""

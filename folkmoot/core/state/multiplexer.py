@@ -373,6 +373,11 @@ class Multiplexer:
         return self._changes.ledger.book_some(STEP_ITEMS)
 
     @property
+    def deadlines(self) -> Deadlines:
+        """The deadlines of all resources. Callers must not change them."""
+        return self._deadlines
+
+    @property
     def deadline_count(self) -> int:
         """The number of TTLs, delays and other deadlines of all resources."""
         return len(self._deadlines)

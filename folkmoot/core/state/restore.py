@@ -41,7 +41,7 @@ from folkmoot.core.state.sessions.session_state import LEASE_RECORD
 from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
-_BROKEN_FIELDS = 9
+BROKEN_FIELDS = 9
 """The length of a broken resource's record, which has no state and appends the fault."""
 _DISCARDED = "discarded"
 CORE_VERSION = 1
@@ -174,7 +174,7 @@ class Restore:
     def _load_resource(self, fields: list[Any]) -> None:
         if self._directory.named(fields[1]) or fields[0] in self._directory.resources:
             raise ValueError(f"a second resource with the id or the name of {fields[:2]!r:.80}")
-        if len(fields) == _BROKEN_FIELDS:
+        if len(fields) == BROKEN_FIELDS:
             self._add_broken(fields[:6], Fault.unpack(fields[-1]))
             return
         known = self._known.get(fields[0])

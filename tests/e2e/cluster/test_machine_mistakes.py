@@ -1,4 +1,4 @@
-"""A typing error in each hook of a machine, deployed in each way, and then corrected.
+"""A typing error in each hook of a machine, or changed logic, deployed in each way and corrected.
 
 Every cell checks that the error is reported, that the manual's remedy restores all acknowledged
 writes, and that a bystander on `shared://` keeps its lock. `THOROUGH=1` runs all cells.
@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyn
 MANUAL = ROOT / "docs/custom-primitives-advanced.md"
 CLIENT = folkmoot.ClientConfig(session_timeout_s=60)
 TALLY = """
-from folkmoot import Context, Machine, QueryContext, command, query
+from folkmoot import Context, LimitExceeded, Machine, QueryContext, command, query
 # import
 
 class Tally(Machine):
@@ -48,6 +48,8 @@ class Tally(Machine):
 
     @command
     def add(self, context: Context, count: int) -> None:
+        if count > 10:
+            raise LimitExceeded("too many")
         context.accept()
         # command
         self.total += count
@@ -122,11 +124,14 @@ class Embedded:
         self.releases = itertools.count()
         self.votes = self.others = 0
 
-    def install(self, version, typo=None):
+    def install(self, version, typo=None, edits=None):
         """Put a release in a folder of its own, and import it."""
         folder = Path(f"release-{next(self.releases)}").absolute()
         folder.mkdir()
         source = TALLY.format(version=version).replace(f"# {typo}\n", "cuont\n")
+        for old, new in (edits or {}).items():
+            assert old in source
+            source = source.replace(old, new)
         (folder / "tally.py").write_text(source)
         self.monkeypatch.syspath_prepend(folder)
         self.machine = importlib.import_module("tally").Tally
@@ -191,6 +196,8 @@ class Shared(Embedded):
 
     async def stop_server(self, number):
         os.kill(self.server_pid, number)
+        if number == signal.SIGTERM:  # in a systemd service, the server would wait for its clients
+            await anyio.Path(Layout("data").control).unlink(missing_ok=True)
         await until(lambda: not Layout("data").has_server())
 
     async def deploy(self):
@@ -332,7 +339,11 @@ def deployed(tmp_path, monkeypatch):
                         await site.write(cluster)
                         await compact(site, cluster)
                         await site.write_in_own_session(cluster)
+                        with pytest.raises(folkmoot.LimitExceeded):
+                            await cluster.resource(site.machine, "votes").command("add", 100)
                         await site.write(cluster)
+                        if kind is Servers:  # a member can check only what it has applied
+                            await until(site.is_healthy)
                     yield site
                     async with site.open() as cluster:
                         votes, _ = await cluster.resource(site.machine, "votes").query("get")
@@ -380,10 +391,56 @@ async def test_a_typing_error_is_undone_by_correcting_it(deployed, kind, stop, v
                 await rescue(site, cluster, error)
 
 
+DOUBLE = {"self.total += count": "self.total += 2 * count"}
+STRICT = {"type_version =": "folkmoot_strict_replay = True; type_version ="}
+# Edits of the source, and the error that refuses each. The log has add(1), and a rejected add(100).
+CHANGES = {
+    "lower limit": ({"count > 10": "count > 0"}, "'add' of .* had succeeded"),
+    "higher limit": ({"count > 10": "count > 100"}, "'add' of .* had been rejected"),
+    "other state": (DOUBLE | STRICT, "'votes' .* different state"),
+    "other message": ({"too many": "over the limit"} | STRICT, None),
+    "versioned limit": ({"> 10": "> (10 if context.version < 2 else 100)"} | STRICT, None),
+}
+CHANGE_CELLS = [
+    *itertools.product([Embedded, Shared, Servers], ["clean", "kill"], [1, 2], CHANGES),
+    *itertools.product([Shared], ["running"], [2], CHANGES),
+]
+
+
+@pytest.mark.parametrize(("kind", "stop", "version", "change"), rotating_cells(CHANGE_CELLS, 23))
+async def test_changed_logic_never_rewrites_the_past(deployed, kind, stop, version, change):
+    edits, refusal = CHANGES[change]
+    async with deployed(kind, stop) as site:
+        server = stop == "running" and site.server_pid
+        site.install(version, edits=edits)
+        if refusal:
+            remedy = "save a backup" if kind is Servers else "delete .*outcomes"
+            with pytest.raises(folkmoot.ReplayMismatch, match=f"{refusal}.*{remedy}"):
+                await site.deploy()
+            assert not server or site.server_pid == server
+            site.install(1)
+        await site.deploy()
+
+
+@pytest.mark.rotating
+@pytest.mark.parametrize("kind", [Shared, Servers])
+async def test_doctor_reports_a_different_state(deployed, kind):
+    async with deployed(kind, "clean") as site:
+        site.install(1, edits={"# snapshot": "return float(self.total)"})
+        async with site.open() as cluster:
+            await site.deploy()
+            await cluster.wait_ready()
+            doctor = f"folkmoot --url {site.url} doctor --json"
+            assert "replaying the log changed 'votes'" in await cli(doctor)
+            await compact(site, cluster)
+            assert "replaying the log" not in await cli(doctor)
+
+
 async def test_writes_that_fail_in_replay_after_a_power_cut_are_rescued(deployed, monkeypatch):
     monkeypatch.setattr("folkmoot.core.state.machine_faults.votes.SETTLED_MS", 10**9)
     async with deployed(Embedded, "kill") as site:
         await anyio.Path("data/applied").unlink()
+        await anyio.Path("data/outcomes").unlink()
         site.install(2, typo="command")
         error = await use_every_hook(site)
         site.install(2)

@@ -1,0 +1,263 @@
+"""Compares a replay with the recorded outcomes. The package's docstring has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from folkmoot.core.errors import NotDone, RemoteProtocolError, ReplayMismatch
+from folkmoot.core.protocol.batch import Batch, Kind
+from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
+from folkmoot.core.protocol.levels import level_of
+from folkmoot.core.raft import Configuration
+from folkmoot.core.server.outcomes.digests import agree, digest_of
+from folkmoot.core.server.outcomes.fingerprint import CONSTANTS, changed_parts, fingerprint_of
+from folkmoot.core.server.outcomes.records import (
+    CHECKSUM,
+    Difference,
+    Digests,
+    Faults,
+    faults_in,
+    rejections_in,
+)
+from folkmoot.core.state.apply_results import Applied
+from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.machine_faults import changed
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.storage.log_store import LogStore
+
+DIFFERENCES_MAX = 20
+"""The most resources whose differences are reported."""
+
+_CORRECT_IT = (
+    "increase type_version and make the change only under context.version, or go back to the "
+    "previous code"
+)
+_ACCEPT_ALONE = (
+    "To let the new code recompute the past instead, which can undo acknowledged writes, stop the "
+    "server and delete {}"
+)
+_ACCEPT_IN_CLUSTER = (
+    "A member of a cluster cannot accept the difference, because members replay different parts of "
+    "the log. To use this code as it is, save a backup with the previous code, and restore that "
+    "into a new cluster"
+)
+_MAY_BE_HARMLESS = (
+    f"The machine has changed. Unless this is harmless, such as a new field, {_CORRECT_IT}"
+)
+_SAME_CODE = (
+    "The machine's code seems unchanged, so it is not deterministic, its snapshot is incomplete, "
+    "or a library or setting that it uses has changed"
+)
+
+
+class ReplayCheck:
+    """Compares one replay with the store's records. It writes nothing.
+
+    Create it when `state` has been restored from the snapshot, and call `compare` after each batch.
+    """
+
+    def __init__(self, store: LogStore, state: Multiplexer, members: Configuration) -> None:
+        self._state = state
+        self._kinds = state.directory.types.machines
+        self.fingerprints = {
+            name: fingerprint_of(kind)
+            for name, kind in self._kinds.items()
+            if not is_built_in(kind)
+        }
+        header, records = store.outcomes.read()
+        previous, reported = header or ({}, [])
+        self._changes = {
+            name: parts
+            for name, own in self.fingerprints.items()
+            if (parts := changed_parts(previous.get(name, {}), own))
+        }
+        """The changed parts of the fingerprint, for each type whose code has changed."""
+        self.differences = [
+            Difference(*one) for one in reported if one[0] > state.index and not self._changes
+        ]
+        """What to report. An earlier start's findings stay until a compaction or new code."""
+        self.last_index = _last_in_log(store, records)
+        """The index up to which the records show that this member has applied its log, or 0."""
+        records = [one for one in records if state.index < one[0] <= self.last_index]
+        self._records = {one[0]: one for one in records}
+        # Only the latest digest of each resource is compared, so the check costs at most as much
+        # as one snapshot, however long the server has run.
+        latest = {number: (one[0], digest) for one in records for number, digest in one[4]}
+        self._digests: dict[int, dict[int, bytes]] = {}
+        for number, (index, digest) in latest.items():
+            self._digests.setdefault(index, {})[number] = digest
+        self._seen = {i: one for i in latest if (one := state.directory.resources.get(i))}
+        """The resources with digests that have existed so far, for naming one that is now gone."""
+        self._uncreated = sorted((i for i in latest if i > state.index), reverse=True)
+        self._excused: set[int | str] = {
+            index for index, number in state.known_faults if number == DIRECTORY
+        }
+        """The IDs and names of the resources whose outcomes a fault may have changed.
+
+        A quarantine, a majority's verdict or corrected code can add or remove a fault. That rightly
+        changes the later commands of the resource, and whatever was done together with them.
+        """
+        is_sole = len(members.members) <= 1
+        self._to_accept = (
+            _ACCEPT_ALONE.format(store.outcomes.path) if is_sole else _ACCEPT_IN_CLUSTER
+        )
+
+    def compare(self, batch: Batch, applied: Applied) -> Digests:
+        """Compare the batch that was just applied, and return the digests that this computed.
+
+        Raises ReplayMismatch, or MachineFault if a machine newly fails.
+        """
+        while self._uncreated and self._uncreated[-1] <= batch.last_index:
+            if resource := self._state.directory.resources.get(self._uncreated.pop()):
+                self._seen[resource.id] = resource
+        record = self._records.pop(batch.last_index, None)
+        if record is None or record[1] != batch.data[CHECKSUM]:
+            self._excuse(faults_in(applied))
+            return ()
+        _, _, rejections, faults, _ = record
+        if faults or applied.failed:
+            self._excuse(faults)
+            self._refuse_new_faults(applied)
+            self._excuse(faults_in(applied))
+        before, now = dict(rejections), dict(rejections_in(applied, batch.first_index))
+        if before.keys() != now.keys():
+            for commands in _transactions(batch):
+                self._compare_commands(commands, before, now)
+        digests = self._digests.get(batch.last_index)
+        return [(i, self._compare_state(i, one)) for i, one in digests.items()] if digests else ()
+
+    def _excuse(self, faults: Faults) -> None:
+        for _, number in faults:
+            self._excused.add(number)
+            if resource := self._resource(number):
+                self._excused.add(resource.name)
+
+    def _refuse_new_faults(self, applied: Applied) -> None:
+        """Raise MachineFault if changed code fails, or a call is interrupted, for the first time.
+
+        `Multiplexer.expect` does not cover this for a member of a cluster that was killed.
+        """
+        expected = self._excused | {number for _, number in self._state.known_faults}
+        for one in applied.failed:
+            if one.fault.resource_id in expected or one.cause is None:
+                return  # the batch's later faults may be consequences of this one
+            if self._changes or one.fault.is_timeout:
+                raise changed(one.resource, one.fault, one.cause) from one.cause
+
+    def _compare_commands(
+        self, commands: dict[int, Any], before: dict[int, str], now: dict[int, str]
+    ) -> None:
+        """Compare one command or transaction, given the batch's old and new error codes."""
+        codes = {i: now.get(i) or before[i] for i in commands if (i in before) != (i in now)}
+        if not codes or self._follows_from_fault(commands):
+            return
+        # In a transaction, name the command that caused the others to be rejected.
+        index = min(
+            codes,
+            key=lambda i: (
+                codes[i] == NotDone.code,
+                self._identify(commands[i][0])[1] not in self.fingerprints,
+            ),
+        )
+        reference, command, *_ = commands[index]
+        name, _, where = self._identify(reference)
+        how = (
+            f"had succeeded, but the replay rejects it ({codes[index]})"
+            if index in now
+            else f"had been rejected ({codes[index]}), but succeeds in the replay"
+        )
+        text = f"entry {index}: {command!r} of {where} {how}"
+        if self._changes:
+            raise self._refusal(index, text)
+        self._report(index, name, f"{text}. {_SAME_CODE}")
+
+    def _follows_from_fault(self, commands: dict[int, Any]) -> bool:
+        """Return whether a fault explains these commands' difference, and if so excuse them all."""
+        targets: set[int | str] = {*commands}  # a resource that a command creates has its index
+        fences = set()
+        for reference, _, _, *fence in commands.values():
+            targets.add(reference[0] if type(reference) is list else reference)
+            if resource := self._resource(reference):
+                targets |= {resource.id, resource.name}
+            fences.update(one[0] for one in fence)
+        # A command of the directory can refer to any resource in its arguments.
+        if self._excused and (DIRECTORY in targets or self._excused & (targets | fences)):
+            self._excused |= targets
+            return True
+        return False
+
+    def _compare_state(self, number: int, recorded: bytes) -> bytes:
+        """Compare a resource with its recorded digest, and return its current one."""
+        digest, index = digest_of(self._state, self._resource(number)), self._state.index
+        if agree(digest, recorded) or number in self._excused:
+            return digest
+        name, type_name, where = self._identify(number)
+        text = f"by entry {index}, the replay has left {where} in a different state than before"
+        parts = self._changes.get(type_name, set())
+        if parts - {CONSTANTS} and self._kinds[type_name].folkmoot_strict_replay:
+            raise self._refusal(index, f"{text}, and its class sets folkmoot_strict_replay")
+        self._report(index, name, f"{text}. {_MAY_BE_HARMLESS if parts else _SAME_CODE}")
+        return digest
+
+    def _resource(self, reference: Any) -> Resource | None:
+        table = self._state.directory
+        is_name = type(reference) is list
+        return table.named(reference[0]) if is_name else table.resources.get(reference)
+
+    def _identify(self, reference: Any) -> tuple[str, str, str]:
+        """Return the name, the type and a description of a resource, which may not exist."""
+        resource = self._resource(reference)
+        if resource is None and type(reference) is list:
+            name, type_name, version, _ = reference
+        elif resource := resource or self._seen.get(reference):
+            name, type_name, version = resource.name, resource.type_name, resource.version
+        else:
+            where = "the directory" if reference == DIRECTORY else f"resource {reference}"
+            return where, "", where
+        version = max(version, level_of(self._state.levels, type_name))
+        return name, type_name, f"{type_name} {name!r} (context.version {version})"
+
+    def _refusal(self, index: int, text: str) -> ReplayMismatch:
+        error = ReplayMismatch(
+            f"{text}. The code of {', '.join(sorted(self._changes))} has changed. Nothing is lost: "
+            f"{_CORRECT_IT}. {self._to_accept}"
+        )
+        error.index = index
+        return error
+
+    def _report(self, index: int, name: str, text: str) -> None:
+        is_new = all(one.name != name for one in self.differences)
+        if is_new and len(self.differences) < DIFFERENCES_MAX:
+            self.differences.append(Difference(index, name, text))
+
+
+def _last_in_log(store: LogStore, records: Sequence[Sequence[Any]]) -> int:
+    """Return the index of the last record whose batch is in the log after the snapshot, or 0."""
+    for record in reversed(records):
+        index: int = record[0]
+        if store.compaction.index < index <= store.last_index:
+            batch = store.read(index, 1)[0]
+            if (batch.last_index, batch.data[CHECKSUM]) == (index, record[1]):
+                return index
+    return 0
+
+
+def _transactions(batch: Batch) -> Iterator[dict[int, Any]]:
+    """Yield the operations of each transaction or single command of a batch, by log index."""
+    first_index = batch.first_index
+    for group in batch.groups:
+        operations = []
+        if group.kind == Kind.COMMANDS:
+            with suppress(RemoteProtocolError):  # all code rejects a malformed group
+                operations = decode_operations(group.payload)
+        end = 0
+        while end < len(operations):
+            reference, name, args, *_ = operations[end]
+            is_marker = reference == DIRECTORY and name == TOGETHER
+            start, end = (end + 1, end + 1 + args[0]) if is_marker else (end, end + 1)
+            yield dict(enumerate(operations[start:end], first_index + start))
+        first_index += group.count
