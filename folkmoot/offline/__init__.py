@@ -10,9 +10,10 @@ Read the modules in this order:
 
 1. `member.py` opens a directory as a `StoppedMember`, and replays its log.
 2. `backup.py` writes a backup file, and `restore.py` builds a new cluster's directory from one.
+   `rescue.py` decides where the backup of a broken resource ends.
 3. `recover.py` combines those two after a loss of quorum, and then exchanges the directories.
 4. `trial.py` checks new state machine code against the data. `trial_process.py` runs that check in
-   a child process, with the help of `machines.py`, `entries.py` and `hang_watch.py`.
+   a child process, with the help of `machines.py` and `entries.py`.
 5. `lost_attributes.py` compares machines before and after a trial's snapshot, and
    `needed_machines.py` finds the machines that a directory needs without replaying it.
 

@@ -5,8 +5,8 @@ the parent knows where it stopped, even if it is killed. Reports travel on a pri
 child's standard output, and anything that the machines print goes to standard error. Each report is
 a line of JSON. Both processes run the same installation, so the format is free to change.
 
-There is no time limit, because a slow machine may be correct. The child reports a call that seems
-to hang, and exits if its parent has gone.
+Calls have the same time limit as on a server. The child reports the first call that seems to hang,
+and exits if its parent has gone.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.errors import FolkmootError, ReplayMismatch
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.replica.admin.status import BROKEN_MAX
+from folkmoot.core.server.hangs.limit import CallLimit
 from folkmoot.core.server.replay import EntryFault
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.offline.entries import describe_entry
-from folkmoot.offline.hang_watch import watching
 from folkmoot.offline.machines import load_machine
 from folkmoot.offline.member import any_member
 from folkmoot.offline.trial import Trial, trial_on_copy
@@ -167,7 +167,7 @@ class TrialProcess:
         result, first = TrialResult(), 0
         for report in self._reports():
             if hang := report.pop("hang", None):
-                warn(f"the trial continues in case the machine is only slow, but {hang}")
+                warn(hang)
             for name, value in report.items():
                 setattr(result, name, value)
             if on_batch and "batch" in report:
@@ -227,11 +227,11 @@ def _main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C, and kills the child
     pipe = _ReportPipe()
     request = TrialRequest.decode(sys.stdin.buffer.read())
-    modules = {name.partition(":")[0] for name in request.machines}
     try:
-        with watching(modules, pipe.warn_once, pipe.send):
+        with CallLimit(request.config.machine_timeout_s, pipe.warn_once, pipe.send) as limit:
+            limit.code.expect(request.machines)
             machines = [load_machine(name) for name in request.machines]
-            modules.update(kind.__module__ for kind in machines)
+            limit.code.add(machines)
             run_and_report(request, machines, pipe.send)
     except Exception as error:  # noqa: BLE001 - the parent raises it
         pipe.send(error=error)

@@ -171,7 +171,7 @@ def test_output_of_a_machine_stays_out_of_the_results(noisy):
 def test_a_slow_machine_passes_with_one_warning(noisy):
     done = noisy(
         "log check data",
-        "import folkmoot.offline.hang_watch as w; w.CALL_MAX_S = 0; time.sleep(1.5)",
+        "import folkmoot.core.server.hangs.watch as w; w.WARN_S = 0; time.sleep(1.5)",
     )
     assert (done.returncode, done.stderr.count("Noisy.add has not returned")) == (0, 1)
 
