@@ -42,6 +42,7 @@ from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.primitives.messaging.queue_reports import status_of
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
+from folkmoot.views.limits import limits_of
 from folkmoot.views.members import MemberView, merge
 from folkmoot.views.problems import MEASURES, problems_of
 from folkmoot.views.request_rates import RequestRates
@@ -118,6 +119,8 @@ class Members:
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
         # These depend on the rights of who looks.
         seen = {key: own[key] for key in ("sessions", "leases", "resources", "broken")}
+        if not own["limits"]:  # only administrators may see what the other members have reported
+            seen["limits"] = []
         if isinstance(kept := self._answers[""], Mapping):  # as it was told to who looked before
             self._answers[""] = {**kept, **{key: own[key] for key in _BY_RIGHTS}}
         answers = [
@@ -130,6 +133,7 @@ class Members:
             "is_stale": own["leader"] is None,
             "members": [_member(one) for one in view.members],
             "problems": [[state.name, *texts] for state, *texts in problems_of(view, MEASURES)],
+            "limits": [one.row() for one in limits_of(view)],
             "history": _history(list(self._histories.values())),
             "slot_s": SLOT_S,
             "slots": SLOTS,

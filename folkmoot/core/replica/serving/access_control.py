@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from folkmoot.core.diagnostics.audit import DENIED, Audited
+from folkmoot.core.diagnostics.limits import for_other_servers
 from folkmoot.core.diagnostics.status import UNNAMED as UNNAMED
 from folkmoot.core.errors import (
     FolkmootError,
@@ -287,6 +288,7 @@ class AccessControl:
             "broken": 0,
             "differing": 0,
             **UNNAMED,
+            "limits": for_other_servers(status["limits"]) if identity.startswith(NODE) else [],
         }
 
 
