@@ -20,6 +20,7 @@ from folkmoot.core.diagnostics.audit import DENIED, Audited
 from folkmoot.core.diagnostics.limits import for_other_servers
 from folkmoot.core.diagnostics.status import UNNAMED as UNNAMED
 from folkmoot.core.errors import (
+    CommandError,
     FolkmootError,
     LimitExceeded,
     Overloaded,
@@ -36,6 +37,7 @@ from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.state.access.authorizer import denied
 from folkmoot.core.state.access.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
 from folkmoot.core.state.access.policy_commands import token_id
+from folkmoot.core.state.machine_faults.hung_queries import HungQueries, is_interrupted
 from folkmoot.core.state.resources.directory import REFUSALS
 from folkmoot.core.state.sessions.table import hash_secret
 
@@ -75,6 +77,7 @@ class AccessControl:
     def __init__(self, local: LocalMember, table: ConnectionTable, counts: Counts) -> None:
         self._local = local
         self._table = table
+        self._hung = HungQueries()
         self._counts = counts
         self.record: Callable[[Audited], None] | None = None
         """Writes an event to the audit trail. None if auditing is off."""
@@ -225,10 +228,19 @@ class AccessControl:
 
     def query(self, connection: ClientConnection, session: int, operation: list[Any]) -> object:
         """Answer a read as `Multiplexer.query` does, with the rights of a connection."""
+        state, hung = self._local.multiplexer, self._hung
+        if hung.errors:
+            key = hung.key(connection.identity, operation, state.directory.resources)
+            hung.check(key, (connection, session), self._local.clock())
         try:
-            return self._local.multiplexer.query(session, operation, connection.identity)
+            return state.query(session, operation, connection.identity)
         except PermissionDenied as error:
             self._audit_denial(connection, operation[1], error)
+            raise
+        except CommandError as error:
+            if is_interrupted(error):
+                key = hung.key(connection.identity, operation, state.directory.resources)
+                hung.add(key, (connection, session), error, self._local.clock())
             raise
 
     def _frees(self, operation: list[Any]) -> bool:
