@@ -34,7 +34,7 @@ _MOVES = {
     (".cli", ".offline"): "snapshot_restore:restore",
     (".cli.storage", ".offline"): "snapshot_restore:restore",
     (".core.server", ".offline"): "trial",
-    (".shared", ".offline"): "hang_watch",
+    (".shared", ".core.server.hangs"): "hang_watch:watch",
     (".cli", ".core.server"): ("garbage_collector"),
     (".core", ".core.diagnostics"): ("audit trace loggers printable reminder usage_hints"),
     (".core", ".core.protocol"): (

@@ -136,6 +136,8 @@ def state_as_of(
                 f"{error}: `folkmoot log check` shows the cause, and {earlier} "
                 "shows the state before it"
             ) from error
+    for warning in replay.warnings:
+        options.notice(f"warning: {warning}")
     options.notice(f"as of {_when(state)}")
     return state
 

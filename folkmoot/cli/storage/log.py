@@ -148,7 +148,9 @@ def check(
     memory as the server, plus a copy of its files.
 
     If an entry cannot be applied, or breaks a resource that was not broken before, prints its
-    index, operation and error, and exits with 70.
+    index, operation and error, and exits with 70. It also exits with 70 if changed code rejects a
+    command that had succeeded, or the reverse. A different state is a warning, unless the machine
+    sets folkmoot_strict_replay. Attributes that a snapshot and restore lose are a warning too.
 
     The fields are directory, index, term, log_time, kind, session, resource, resource_id,
     operation, arguments, fault, and next, which is the `log quarantine` command to run.
@@ -171,7 +173,8 @@ def check(
         for name, why in result.broken.items():
             options.notice(f"{name!r} is already broken: {why}")
         options.out.show(
-            {"directory": str(directory), "fault": None, "broken": result.broken},
+            {"directory": str(directory), "fault": None, "broken": result.broken}
+            | ({"warnings": list(result.warnings)} if result.warnings else {}),
             f"{directory}: all of its log can be applied",
         )
         return ExitCode.OK
@@ -281,6 +284,10 @@ def _show_fault(options: Options, directory: Path, result: TrialResult) -> None:
 
 
 def _what_to_do(result: TrialResult) -> str:
+    from folkmoot.core.errors import ReplayMismatch
+
+    if isinstance(result.error, ReplayMismatch):
+        return "a server would refuse to start with this code"
     if result.mark:
         return (
             "if the machine has changed, correct it, and nothing is lost. Otherwise, to continue "

@@ -104,7 +104,9 @@ def save(
     With --before, the server may be running. Use it to undo a mistake: DIR keeps at least
     storage.compaction_log_bytes of compacted log, also after a backup. Or use it to rescue a broken
     resource, with the index from its error: DIR keeps that state until the resource is deleted.
-    A server with a low disk keeps neither. The working copy may be in memory.
+    A server with a low disk keeps neither. The working copy may be in memory. If the failed entry
+    may have succeeded before a restart or on another member, the backup continues past it to
+    include all acknowledged writes, which needs the corrected machine.
 
     If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
     you can delete. The leader compacts its log first, which needs free disk space, and then sends
