@@ -85,7 +85,7 @@ class StorageMaintenance:
         snapshots, is_disk_low = self._snapshots, self._space.disk.shortage is not None
         needs_space = self._compacting.needs_snapshot or self._compacting.is_short_of_room
         self._rescue.update_past(has_space=self._space.disk.has_spare_space and not needs_space)
-        self._rescue.update(applicable, is_disk_low=is_disk_low)
+        self._rescue.update(applicable, is_disk_low=is_disk_low, is_voting=self._findings.is_open)
         refusals, self._seen_refusals = self._seen_refusals, self._space.refusals
         has_refused_log = refusals != self._seen_refusals
         if is_disk_low or has_refused_log:

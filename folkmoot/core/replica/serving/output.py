@@ -24,6 +24,7 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.replica.serving.read_queue import PendingRead, Query, ReadQueue
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
+from folkmoot.core.state.machine import is_built_in
 
 PULL_BYTES = 512 << 10
 """The approximate output limit for one connection in one turn."""
@@ -66,6 +67,9 @@ class ClientOutput:
         self._access_control = access_control
         self._memory = memory
         self._timings = timings
+        machines = local.multiplexer.directory.types.machines.values()
+        self._has_custom_machines = not all(map(is_built_in, machines))
+        """Whether a query can hang, in which case `AccessControl.query` must see every read."""
         self._on_current = on_current
         """Continues a session resume or admin request that waited for this server to catch up."""
         self.unflushed: list[ClientConnection] = []
@@ -148,7 +152,7 @@ class ClientOutput:
         multiplexer = self._local.multiplexer
         read = connection.due_reads[0]
         query: Query = multiplexer.query
-        if connection.identity:
+        if connection.identity or self._has_custom_machines:
             query = partial(self._access_control.query, connection)
         timings, began = self._timings, self._local.clock()
         frame = read.next_frame(query, multiplexer.index, self._check_deadline)
