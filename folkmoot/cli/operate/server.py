@@ -133,7 +133,8 @@ def server(
     --check starts and changes nothing, and works while the server runs. Run it as the server's
     user. It checks the settings, state machine imports, listen addresses, the data directory's
     permissions, identity and keys, and that running members accept the certificate. It exits with
-    2 for a wrong setting, and with 73 for any other problem.
+    2 for a wrong setting, and with 73 for any other problem. It warns if the data needs a --machine
+    that is not given.
 
     In a systemd unit with Type=notify, the start completes when the server has recovered its data
     and is listening, with or without a leader.

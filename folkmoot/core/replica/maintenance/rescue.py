@@ -73,7 +73,7 @@ class RescueKeeper:
         if error is not None:
             self._local.trace(PastUnavailable(str(error)))
 
-    def update(self, committed: int, *, is_disk_low: bool, is_voting: bool = False) -> None:
+    def update(self, committed: int, *, is_disk_low: bool, is_voting: bool) -> None:
         """Update the rescue folder if the broken resources or the disk's state have changed.
 
         Call this before posting a compaction, which deletes the files to preserve. The folder is

@@ -3,16 +3,21 @@
 import sys
 import time
 import traceback
+from unittest.mock import Mock
 
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.replica.maintenance.rescue import RescueKeeper
 from folkmoot.core.server.hangs import watch
 from folkmoot.core.server.hangs.limit import CallLimit
+from folkmoot.core.state.apply_results import Found
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.machine_faults.hung_queries import RESEND_S, HungQueries
+from folkmoot.core.state.machine_faults.votes import Findings
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support import hanging
 from tests.support.hanging import Hanging, set_hang
@@ -161,3 +166,22 @@ async def test_an_embedded_server_logs_the_stack_once(monkeypatch, caplog):
         assert await add(cluster, 2) == 2
     assert caplog.text.count("Hanging.add has not returned") == 1
     assert "time.sleep(2 * LIMIT_S)" in caplog.text
+
+
+@pytest.mark.parametrize("is_observed", [True, False])
+def test_only_a_member_that_saw_a_timeout_adds_its_vote_to_the_verdict(is_observed):
+    fault = Fault(7, 3, "'add'", "raised MachineTimeout")
+    findings = Findings(1, 1.0, 0, known=[] if is_observed else [(7, 3)])
+    votes = [Found(number, [fault], []) for number in (2, 3)]
+    findings.applied(Mock(failed=[Mock(fault=fault)], found=votes), {}, [{1, 2, 3}])
+    assert (findings.next_report(0) is not None) == is_observed
+    assert not findings.is_open
+
+
+def test_the_rescue_folder_keeps_the_log_up_to_the_verdict():
+    local, storage = Mock(), Mock()
+    local.multiplexer.directory.broken = {3: Mock(fault=Mock(index=7))}
+    keeper = RescueKeeper(local, storage)
+    for committed in range(7, 12):
+        keeper.update(committed, is_disk_low=False, is_voting=committed < 10)
+    assert [call.args[0].committed for call in storage.post.call_args_list] == [7, 10]
