@@ -95,6 +95,7 @@ class Layout:
         self.control = f"{path}/control"
         self.console = f"{path}/console"
         self.log = f"{path}/server.log"
+        self.log_lost = f"{path}/LOG_LOST"
         self.users = FileLock(f"{path}/USERS")
         """Shared by every open client. An idle server holds it exclusively while it exits."""
         self.sessions = FileLock(f"{path}/SESSIONS")
@@ -113,6 +114,10 @@ class Layout:
     def exists(self) -> bool:
         """Whether the directory has been shared before."""
         return os.path.isdir(self.path)
+
+    def has_lost_log(self) -> bool:
+        """Whether the last server's log was removed or replaced while it had clients."""
+        return os.path.exists(self.log_lost)
 
     def has_server(self) -> bool:
         """Whether a server is starting, serving or stopping."""

@@ -3,6 +3,10 @@
 A new directory at that path would grant the locks that those clients still hold. Each client
 therefore read-locks one byte of the parent directory: the name selects a range, and the inode
 selects the byte in it. Openers only test these locks, so a paused opener blocks nobody.
+
+Replacing the files inside the directory has the same effect. Each client therefore also locks a
+byte of the directory itself, which the inode of the file `hard_state` selects. A server that finds
+any file of its log replaced leaves a marker as well (`lost_log.py`).
 """
 
 from __future__ import annotations
@@ -13,15 +17,18 @@ from contextlib import suppress
 from hashlib import sha256
 
 from folkmoot.core.errors import DirectoryLocked
+from folkmoot.core.storage.layout import HARD_STATE
 from folkmoot.shared.directory import has_data
-from folkmoot.shared.layout import HELD_LOCKS
+from folkmoot.shared.layout import HELD_LOCKS, Layout
 from folkmoot.system import locks
 
 _RANGE = 1 << 24
+_FILES_START = 1 << 62
+"""The range in the directory itself. Process proofs and claims of subdirectories end here."""
 
 
 class PathClaim:
-    """One client's reservation. It has no effect if the parent cannot be read or locked."""
+    """One client's reservation. The path is not reserved if its parent cannot be locked."""
 
     def __init__(self, root: str) -> None:
         self._root = root
@@ -34,38 +41,63 @@ class PathClaim:
             parent, start = _range_of(self._root)
             self._pid = os.getpid()
             HELD_LOCKS.add(self)
-            with suppress(OSError):
-                for path in parent, self._root:  # an open inode's number is not reused
-                    self._descriptors.append(locks.open_for_byte_locks(path))
-                byte = start + _offset_of(os.fstat(self._descriptors[1]))
-                locks.lock_byte(self._descriptors[0], byte)
+            # The directory stays open, so its inode's number is not reused.
+            self._lock(self._root, _FILES_START, os.path.join(self._root, HARD_STATE))
+            self._lock(parent, start, self._root)
+
+    def _lock(self, directory: str, start: int, claimed: str) -> None:
+        with suppress(OSError):
+            self._descriptors.append(locks.open_for_byte_locks(directory))
+            locks.lock_byte(self._descriptors[-1], start + _offset_of(claimed))
 
     def release(self) -> None:
         """Give up the reservation. A forked child only closes its copy."""
         descriptors, self._descriptors = self._descriptors, []
         HELD_LOCKS.discard(self)
-        if descriptors and self._pid == os.getpid():
-            with suppress(OSError):
-                locks.unlock_bytes(descriptors[0])
         for descriptor in descriptors:
+            if self._pid == os.getpid():
+                with suppress(OSError):
+                    locks.unlock_bytes(descriptor)
             os.close(descriptor)
 
 
-def check_not_replaced(root: str) -> None:
-    """Raise DirectoryLocked if clients still use data that is no longer at `root`."""
-    claimed = _claimed_offset(root)  # first: a claim is made only after the data exists
-    if claimed is not None and not (has_data(root) and claimed == _offset_of(os.stat(root))):
+def check_not_replaced(root: str, *, may_connect: bool = False) -> None:
+    """Raise DirectoryLocked if clients still use data that is no longer at `root`.
+
+    With `may_connect`, replaced files are no error while the directory's server is running. That
+    server still knows the locks, and a client needs it to save the data.
+    """
+    # Read the claims first, because they are made only after the data exists.
+    path, files = _claimed_offset(*_range_of(root)), _claimed_offset(root, _FILES_START)
+    if path is None and files is None:
+        return
+    if path not in (None, _offset_of(root)):
         raise DirectoryLocked(
             f"{root} was moved, deleted or replaced while processes had it open, and they may "
             "still hold locks: put it back, or stop all of them before opening it again"
         )
+    layout = Layout(root)
+    is_same = has_data(root) and files in (None, _offset_of(os.path.join(root, HARD_STATE)))
+    is_lost = not is_same or layout.has_lost_log()
+    if is_lost and not (may_connect and layout.has_server()):
+        raise DirectoryLocked(
+            f"files in {root} were moved, deleted or replaced while processes had it open, and "
+            "they may still hold locks: stop all of them before opening it again. If its server "
+            f"still runs, first save the data with `folkmoot --url shared://{root} "
+            "snapshot save FILE`"
+        )
 
 
-def _claimed_offset(root: str) -> int | None:
+def has_clients(root: str) -> bool:
+    """Whether any client has reserved the directory. Always False except on Linux."""
+    ranges = _range_of(root), (root, _FILES_START)
+    return any(_claimed_offset(*one) is not None for one in ranges)
+
+
+def _claimed_offset(directory: str, start: int) -> int | None:
     if locks.HAS_BYTE_LOCKS:
-        parent, start = _range_of(root)
         with suppress(OSError):
-            descriptor = locks.open_for_byte_locks(parent)
+            descriptor = locks.open_for_byte_locks(directory)
             try:
                 found = locks.locked_range(descriptor, start, _RANGE)
             finally:
@@ -80,5 +112,9 @@ def _range_of(root: str) -> tuple[str, int]:
     return parent, (int.from_bytes(sha256(os.fsencode(name)).digest()[:5]) >> 2) * _RANGE
 
 
-def _offset_of(directory: os.stat_result) -> int:
-    return zlib.crc32(b"%d" % directory.st_ino) % _RANGE
+def _offset_of(path: str) -> int:
+    """Return the byte of a range that stands for the file now at `path`, or 0 if there is none."""
+    try:
+        return zlib.crc32(b"%d" % os.stat(path).st_ino) % _RANGE
+    except (FileNotFoundError, NotADirectoryError):
+        return 0

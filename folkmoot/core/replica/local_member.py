@@ -38,6 +38,10 @@ class LocalMember:
     """
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
+    log_loss: Callable[[], str] = str
+    """Checks the log's files, and returns which one was removed or replaced, or "" if none was."""
+    damage: Callable[[], list[str]] = list
+    """Lists the known damage to this server's files."""
     history: RecentHistory = attrs.field(factory=RecentHistory)
 
     @property

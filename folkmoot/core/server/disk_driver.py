@@ -12,14 +12,17 @@ import time
 from collections import deque
 from collections.abc import Sequence
 
+from folkmoot.core.budget.disk import DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.diagnostics.status import DiskStatus
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Write
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.disk_watchdog import DiskWatchdog, RunningClock
 from folkmoot.core.server.housekeeping import Housekeeping
 from folkmoot.core.server.unsynced_tail import UnsyncedTail
+from folkmoot.core.storage.disk.guarded import GuardedFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
 
@@ -31,8 +34,16 @@ class DiskDriver:
     """
 
     def __init__(
-        self, store: LogStore, wakeup: Wakeup, config: StorageConfig, *, in_memory: bool = False
+        self,
+        store: LogStore,
+        wakeup: Wakeup,
+        config: StorageConfig,
+        *,
+        in_memory: bool = False,
+        guard: GuardedFiles | None = None,
     ) -> None:
+        """`guard` is the store's files, if they are in a real directory."""
+        self.guard = guard
         self.store = store
         self.inline: list[Write] = []
         self.tail: UnsyncedTail | None = None
@@ -58,7 +69,6 @@ class DiskDriver:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
-        self.usage = store.usage
         self.post = self.housekeeping.post
         self.compact = self.housekeeping.compact
         self.received = store.incoming.read_back
@@ -72,6 +82,27 @@ class DiskDriver:
         probes = self._config.fsync
         self._watchdog = DiskWatchdog(self._writer, self._clock, directory, probes=probes)
         self._watchdog.start()
+
+    def report_to(self, local: LocalMember) -> None:
+        """Let a recovered replica learn of damaged files and of a lost log."""
+        local.damage = self.damage
+        if self.guard is not None:
+            local.log_loss, self.guard.is_alone = self.guard.check, lambda: local.is_alone
+
+    @property
+    def has_lost_log(self) -> bool:
+        """Whether a file of the log is known to have been removed or replaced."""
+        return self.guard is not None and bool(self.guard.loss)
+
+    def damage(self) -> list[str]:
+        """List the known damage to the files, and log any that is new."""
+        return self.store.describe_damage(self.guard.changed if self.guard else {})
+
+    def usage(self) -> DiskUsage:
+        """Measure the directory and its disk. This happens regularly, so it also logs damage."""
+        usage = self.store.usage()
+        self.damage()
+        return usage
 
     @property
     def stalled_s(self) -> float:
@@ -115,6 +146,8 @@ class DiskDriver:
         """Return the storage's part of the status report."""
         return {
             **self.store.status(),
+            "log_lost": self.guard.check() if self.guard else "",
+            "damage": self.damage(),
             "compacting": self.housekeeping.compaction is not None,
             **self._writer.status(),
         }

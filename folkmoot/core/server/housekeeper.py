@@ -9,10 +9,11 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Literal
 
 from folkmoot.core.diagnostics.loggers import server as log
-from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.replica.maintenance.rescue import PastUnavailable
 from folkmoot.core.snapshot.jobs import Job
+from folkmoot.core.storage.damage import COMPACTION
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.snapshots.compaction import Compaction, merged
 
@@ -26,7 +27,8 @@ compaction.
 class Housekeeper(ABC):
     """Runs jobs and one compaction at a time. A subclass decides when to call `start` and `step`.
 
-    A full disk only abandons the compaction. Other storage errors propagate and stop the server.
+    A full disk or a damaged file only abandons the compaction, which is retried later. Other
+    storage errors propagate and stop the server.
     """
 
     checks_space = True
@@ -105,11 +107,16 @@ class Housekeeper(ABC):
     def _write(self, should_pause: Callable[[], bool]) -> None:
         if self.checks_space:
             self.store.space().check_compaction()
-        for written_bytes in self._steps:
-            self.written_bytes = written_bytes
-            if should_pause():
-                return
-        self.phase = "install"
+        try:
+            with self.store.damage.reading(COMPACTION):
+                for written_bytes in self._steps:
+                    self.written_bytes = written_bytes
+                    if should_pause():
+                        return
+        except StorageCorrupt:
+            self.abandon()
+        else:
+            self.phase = "install"
 
     def install(self, compaction: Compaction) -> None:
         """Make the written files the store's snapshot."""

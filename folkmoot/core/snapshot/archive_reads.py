@@ -17,8 +17,17 @@ from typing import Any
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
-from folkmoot.core.snapshot.jobs import ArchivePort, CloseArchive, OpenArchive, ReadArchive, Sweep
+from folkmoot.core.snapshot.jobs import (
+    ArchivePort,
+    CheckArchive,
+    CloseArchive,
+    ForBackup,
+    OpenArchive,
+    ReadArchive,
+    Sweep,
+)
 
 BURST_S = 0.05
 """The rate limit saves up unused bandwidth for at most this many seconds."""
@@ -33,7 +42,7 @@ class _PendingRead:
 
     place: Place
     size_bytes: int
-    reply: Callable[[bytes], None]
+    reply: Callable[[Any], None]
 
 
 @lazy_attrs.define(eq=False)
@@ -47,6 +56,10 @@ class ArchiveReader:
     """Whether this reader is exempt from the rate limit. A follower's reader is exempt if commits
     wait for that follower, if trimming the log has forced its transfer to restart, or if this
     server is low on disk space.
+    """
+    verified: set[int] | None = None
+    """The numbers of the files that a backup has begun to read. Each is verified before its first
+    read, so that this server learns of any damage. None for a follower, which reports damage.
     """
 
     @property
@@ -89,6 +102,17 @@ class ArchiveReads:
 
         self._storage.post(OpenArchive(), opened)
 
+    def open_for_backup(self, then: Callable[[ArchiveReader | None], None]) -> None:
+        """Like `open`, but a damaged file does not stop the server: `then` receives None."""
+
+        def opened(archive: ArchivePort | StorageCorrupt) -> None:
+            reader = None if isinstance(archive, StorageCorrupt) else self.add(archive)
+            if reader is not None:
+                reader.verified = set()
+            then(reader)
+
+        self._storage.post(ForBackup((OpenArchive(),)), opened)
+
     def add(self, archive: ArchivePort) -> ArchiveReader:
         """Return a new reader of an open archive."""
         reader = ArchiveReader(archive)
@@ -105,9 +129,12 @@ class ArchiveReads:
             self._storage.post(Sweep(), lambda _: None)
 
     def ask(
-        self, reader: ArchiveReader, place: Place, size_bytes: int, reply: Callable[[bytes], None]
+        self, reader: ArchiveReader, place: Place, size_bytes: int, reply: Callable[[Any], None]
     ) -> None:
-        """Queue a read. `reply` receives the data, unless the reader is removed first."""
+        """Queue a read. `reply` receives the data, unless the reader is removed first.
+
+        If a file of a backup is damaged, `reply` receives a StorageCorrupt instead.
+        """
         reader.waiting.append(_PendingRead(place, size_bytes, reply))
 
     def tick(self, now: float) -> None:
@@ -138,4 +165,11 @@ class ArchiveReads:
             if reader in self._readers:
                 read.reply(data)
 
-        self._storage.post(ReadArchive(reader.archive, *read.place, read.size_bytes), reply)
+        job = ReadArchive(reader.archive, *read.place, read.size_bytes)
+        if reader.verified is None:
+            self._storage.post(job, reply)
+        elif job.file_number in reader.verified:
+            self._storage.post(ForBackup((job,)), reply)
+        else:
+            reader.verified.add(job.file_number)
+            self._storage.post(ForBackup((CheckArchive(job.archive, job.file_number), job)), reply)

@@ -12,6 +12,9 @@ client writes the backup file, whose format is defined in `storage/backups/backu
 A backup contains every write that was acknowledged before it began. The client obtains `index` from
 a linearizable read, and `snapshot_begin` waits for a snapshot that includes that index.
 
+The server verifies each file before sending it. Damage fails the backup with StorageCorrupt, and
+appears in the status. The server keeps running.
+
 A backup ends with its connection. The numbers of backups and of pending reads are limited, and
 backups share a rate limit with transfers to followers (`archive_reads.py`). A backup that makes no
 progress is closed, because compaction cannot delete its pinned files. Rereading data is not
@@ -31,7 +34,8 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.errors import BadCommand, Overloaded, StorageFull
+from folkmoot.core.diagnostics.damage_advice import remedy
+from folkmoot.core.errors import BadCommand, Overloaded, StorageCorrupt, StorageFull
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
@@ -50,7 +54,7 @@ READS_MAX = 16
 """The most pending reads of one backup. Further reads fail with Overloaded."""
 
 Reply = Callable[[Any], None]
-"""Sends the response to one request."""
+"""Sends the response to one request: a result, or a FolkmootError."""
 
 
 class Saver(Protocol):
@@ -78,6 +82,8 @@ class _BackupSender:
     """The reader of the backup's archive, while that is open."""
     is_opening: bool = False
     is_closed: bool = False
+    is_damaged: bool = False
+    """Whether a damaged file has kept the archive from being opened."""
 
     @property
     def is_waiting(self) -> bool:
@@ -88,7 +94,15 @@ class _BackupSender:
 class Backups:
     """All backups that are being saved from this server."""
 
-    def __init__(self, raft: Raft, compacting: CompactionPolicy, reads: ArchiveReads) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        compacting: CompactionPolicy,
+        reads: ArchiveReads,
+        damage: Callable[[], list[str]] = list,
+    ) -> None:
+        """`damage` lists the known damage to this server's files."""
+        self._damage = damage
         self._raft = raft
         self._compacting = compacting
         self._reads = reads
@@ -139,6 +153,9 @@ class Backups:
         if backup is None:
             self._ensure_slot(connection.origin, now)
             backup = self._backups[connection] = _BackupSender(now, index)
+        if backup.is_damaged:
+            self.forget(connection)
+            raise self._damage_error()
         if index == backup.index and not backup.was_opened:
             backup.progressed_at = now
         if backup.reader is not None and backup.reader.index >= index:
@@ -149,7 +166,7 @@ class Backups:
         if self._is_covered(index) and not backup.is_opening:
             self._release(backup)
             backup.is_opening = True
-            self._reads.open(lambda reader: self._opened(backup, reader))
+            self._reads.open_for_backup(lambda reader: self._opened(backup, reader))
         reply({"phase": "preparing", "index": self._compacting.index})
 
     def _ensure_slot(self, origin: str, now: float) -> None:
@@ -175,10 +192,13 @@ class Backups:
         """Return whether the snapshot includes `index`, and request a compaction if not.
 
         Raises StorageFull if a compaction is needed, but the last attempt ran out of disk space.
+        Raises StorageCorrupt instead if a file is known to be damaged.
         """
         if self._compacting.request(max(index, 1)):
             return True
         if self._compacting.is_short_of_room:
+            if self._damage():
+                raise self._damage_error()
             raise StorageFull(
                 "the server's disk is too full for the compaction that a backup needs: free "
                 "some space, or save the backup from another member"
@@ -208,15 +228,29 @@ class Backups:
         end = file_number, offset + size_bytes
         if end > backup.furthest:
             backup.furthest, backup.progressed_at = end, now
-        self._reads.ask(backup.reader, (file_number, offset), size_bytes, reply)
+
+        def send(data: bytes | StorageCorrupt) -> None:
+            reply(self._damage_error() if isinstance(data, StorageCorrupt) else data)
+
+        self._reads.ask(backup.reader, (file_number, offset), size_bytes, send)
+
+    def _damage_error(self) -> StorageCorrupt:
+        if not (found := self._damage()):
+            return StorageCorrupt(
+                "a damaged file was replaced by a compaction during the backup: start it again"
+            )
+        advice = remedy(is_alone=len(self._raft.configuration.members) == 1)
+        return StorageCorrupt(
+            f"the data directory of member {self._raft.node_id} is damaged: {found[0]}. {advice}"
+        )
 
     def _end(self, connection: Saver, arguments: list[Any], reply: Reply, now: float) -> None:
         _numbers("snapshot_end", arguments)
         self.forget(connection)
         reply(True)
 
-    def _opened(self, backup: _BackupSender, reader: ArchiveReader) -> None:
-        backup.is_opening = False
+    def _opened(self, backup: _BackupSender, reader: ArchiveReader | None) -> None:
+        backup.is_opening, backup.is_damaged = False, reader is None
         backup.reader = reader
         backup.was_opened = True
         if backup.is_closed:

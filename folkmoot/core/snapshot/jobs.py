@@ -15,7 +15,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.disk import DiskSpace
-from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.snapshot_files import ArchiveTable
 
@@ -254,9 +254,10 @@ class ReadArchive:
 
 @lazy_attrs.frozen
 class CheckArchive:
-    """Verify a whole file of an archive, after a follower has reported it as damaged.
+    """Verify a whole file of an archive, for a backup or because a follower received it damaged.
 
-    If the local copy is damaged too, this server must stop and be rebuilt from the other members.
+    In the second case, damage to the local copy stops this server, so that another member can lead
+    and send its own snapshot.
     """
 
     exclusive: ClassVar[bool] = False
@@ -266,6 +267,21 @@ class CheckArchive:
     def run(self, store: StorePort) -> None:
         """Raise StorageCorrupt if the file is damaged."""
         self.archive.check(self.file_number)
+
+
+@lazy_attrs.frozen
+class ForBackup:
+    """Run jobs that open, verify or read an archive. Damage fails the backup, not the server."""
+
+    exclusive: ClassVar[bool] = False
+    jobs: tuple[OpenArchive | CheckArchive | ReadArchive, ...]
+
+    def run(self, store: StorePort) -> object:
+        """Return the last job's result, or the StorageCorrupt that a job raised."""
+        try:
+            return [job.run(store) for job in self.jobs][-1]
+        except StorageCorrupt as error:
+            return error
 
 
 @lazy_attrs.frozen

@@ -8,7 +8,7 @@ The replica passes in frames and calls `turn`. This module dispatches to `sender
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from folkmoot.core.budget.memory import MemoryBudget
@@ -37,6 +37,9 @@ from folkmoot.core.types import NodeId
 class SnapshotPort(CompactionPort, InstallPort, Protocol):
     """The part of the storage that snapshots need."""
 
+    def status(self) -> Mapping[str, Any]:
+        """Return the storage section of the status report."""
+
 
 class Snapshots:
     """All transfers and backups of one server."""
@@ -54,7 +57,7 @@ class Snapshots:
     ) -> None:
         """`post` sends a frame to another member, and `trace` logs an event."""
         self._reads = ArchiveReads(storage, config.transfer_bytes_per_s)
-        self.backups = Backups(raft, compacting, self._reads)
+        self.backups = Backups(raft, compacting, self._reads, lambda: storage.status()["damage"])
         self.sender = SnapshotSender(
             raft, storage, self._reads, self._send, trace, compacting.shrink
         )

@@ -44,6 +44,10 @@ INCOMING_TABLE = f"{INCOMING_DIR}/TABLE"
 """Lists the files of the snapshot that is being received."""
 RESCUE_DIR = "rescue"
 """Earlier snapshots and compacted log, from which a past state can be rebuilt."""
+SAVED_DIR_PREFIX = "saved-"
+"""Starts the name of a complete data directory, which a sole server writes at its stop if its log
+was removed or replaced. Only an operator reads or deletes it.
+"""
 SHARED_DIR = ".shared"
 """The sockets, locks and server log of `shared://`, but no data. See `shared/layout.py`."""
 

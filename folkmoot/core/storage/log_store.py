@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import TracebackType
 
 import attrs
@@ -40,6 +40,7 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.storage.backups.rescue_folder import RescueFolder
+from folkmoot.core.storage.damage import COMPACTION, Damage
 from folkmoot.core.storage.disk.files import Files, without_sync
 from folkmoot.core.storage.log.segment import Segment, read_batches
 from folkmoot.core.storage.log.segmented_log import Counters, SegmentedLog
@@ -59,6 +60,7 @@ from folkmoot.core.storage.snapshots.compaction_plan import to_rewrite
 from folkmoot.core.storage.snapshots.incoming_snapshot import Incoming
 from folkmoot.core.storage.snapshots.snapshot_file import SpaceCheck
 from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 
 __all__ = ["HardState", "LogStore", "Recovered", "Write"]
 
@@ -85,6 +87,7 @@ class LogStore:
         self._log = SegmentedLog(files, config, opened.manifest, opened.segments, self.counters)
         self._trimmed: list[Segment] = []
         self.snapshot = SnapshotStore(files, opened.manifest)
+        self.damage = Damage(files.describe(""))
         self.incoming = Incoming(files, self.compaction.index)
         # Otherwise a partly received snapshot could leave the log without space at every start.
         if not self.space().has_log_room:
@@ -440,12 +443,15 @@ class LogStore:
             )
             self.snapshot.replace(compaction.entries, compaction.items_files)
             self.counters.compactions += 1
+            self.damage.clear(COMPACTION)
             self.incoming.discard_to(compaction.index)
 
     def archive(self) -> Archive | None:
         """Pin the current snapshot for reading. Return None if there is no snapshot."""
         manifest = self._log.manifest
-        return Archive(self._files, self.snapshot, manifest) if manifest.files else None
+        return (
+            Archive(self._files, self.snapshot, manifest, self.damage) if manifest.files else None
+        )
 
     def trim(self, index: int) -> None:
         """Drop the sealed segments that end by `index`, which the snapshot must cover."""
@@ -506,6 +512,10 @@ class LogStore:
         self.space().check_compaction(size_bytes)
         self.snapshot.temporary_bytes += size_bytes
 
+    def describe_damage(self, changed: Mapping[str, str]) -> list[str]:
+        """List the known damage, given how other programs have `changed` files."""
+        return self.damage.describe(file_names(self.snapshot.entries), changed)
+
     def status(self) -> StoreStatus:
         """Return the storage's part of the status report."""
         return {
@@ -524,6 +534,7 @@ class LogStore:
             "key": self._files.keyring.current_id or None,
             "bytes_by_key": self.bytes_by_key(),
             "failure": str(self._guard.failure or ""),
+            "damage": self.describe_damage({}),
             "recovered": attrs.asdict(self.recovered),
             "counters": attrs.asdict(self.counters),
         }
@@ -576,6 +587,7 @@ class LogStore:
             )
         )
         self.snapshot.replace(entries, source.items_files)
+        self.damage.clear(COMPACTION)
         self.incoming.discard()
 
 

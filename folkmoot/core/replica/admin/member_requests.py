@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Annotated
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.damage_advice import SOLE_REMEDY
 from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded, Unavailable
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
@@ -71,6 +72,11 @@ class MemberRequests:
             raise BadCommand(
                 f"this is cluster {self._local.config.cluster!r}, and the new server is "
                 f"configured for {cluster!r}: correct its `cluster` setting or its --join address"
+            )
+        local = self._local
+        if local.is_alone and (fault := local.log_loss() or "; ".join(local.damage())):
+            raise BadCommand(
+                f"the cluster's only server cannot send its data: {fault}. {SOLE_REMEDY}"
             )
         info = MemberInfo(
             peer_address,

@@ -4,6 +4,8 @@ Pure: no I/O, no clock, no randomness.
 
 Until an upgrade is finished, feature_gate.py rewrites commands so that the previous release can
 apply them. The result of a rewritten command can lack a warning, or have the wrong error class.
+`lost_log.py` corrects the error class of the writes that it refuses in the same way.
+
 Corrections are stored per connection, so a client that reconnects may get the uncorrected result,
 which has the same outcome.
 """

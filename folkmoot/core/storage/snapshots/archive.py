@@ -13,6 +13,7 @@ from __future__ import annotations
 import attrs
 
 from folkmoot.core.protocol.snapshot_files import ArchiveFile, ArchiveTable, archive_id
+from folkmoot.core.storage.damage import Damage
 from folkmoot.core.storage.disk.files import Files
 from folkmoot.core.storage.log.segment import corrupt
 from folkmoot.core.storage.metadata.manifest import Manifest
@@ -26,15 +27,24 @@ class Archive:
     - Its files remain readable until `close`, even if a compaction replaces them.
     """
 
-    def __init__(self, files: Files, store: SnapshotStore, manifest: Manifest) -> None:
-        """Pin the manifest's snapshot, which must exist and not be replaced during this call."""
+    def __init__(
+        self, files: Files, store: SnapshotStore, manifest: Manifest, damage: Damage | None = None
+    ) -> None:
+        """Pin the manifest's snapshot, which must exist and not be replaced during this call.
+
+        Each file that turns out to be corrupt is recorded in `damage`.
+        """
         assert manifest.files, "an archive of a snapshot that does not exist"
         self._files = files
         self._store = store
         self._entries = manifest.files
         self._names = [file_name(entry.kind, entry.file_id) for entry in self._entries]
+        self._damage = damage or Damage(files.describe(""))
+        self._headers = []
+        for name in self._names:
+            with self._damage.reading(name):
+                self._headers.append(read_header(files, name))
         store.pin(self._entries)
-        self._headers = [read_header(files, name) for name in self._names]
         keys, ciphers = files.keyring.keys, [header.cipher for header in self._headers]
         self.public_key = str(keys[-1].public) if keys else ""
         """The default public key for encrypting a backup, or "" if there is no keyring."""
@@ -56,19 +66,20 @@ class Archive:
         Verifying the bytes is left to the receiver. Raises StorageCorrupt if the file is truncated.
         """
         name, end = self._names[file_number], self._entries[file_number].end
-        data = self._files.read(name, offset, size_bytes)
-        expected = min(size_bytes, end - offset)
-        if len(data) != expected:
-            where = self._files.describe(name)
-            raise corrupt(
-                where, offset + len(data), f"the file ends here, but should have {end} bytes"
-            )
+        with self._damage.reading(name):
+            data = self._files.read(name, offset, size_bytes)
+            if len(data) != min(size_bytes, end - offset):
+                why = f"the file ends here, but should have {end} bytes"
+                raise corrupt(self._files.describe(name), offset + len(data), why)
         return data
 
     def check(self, file_number: int) -> None:
         """Verify a whole file. Raises StorageCorrupt."""
-        for _ in read_blocks(self._files, self._names[file_number], self._entries[file_number]):
-            pass
+        name = self._names[file_number]
+        with self._damage.reading(name):
+            for _ in read_blocks(self._files, name, self._entries[file_number]):
+                pass
+        self._damage.clear(name)
 
     def close(self) -> None:
         """Unpin the files. Idempotent."""

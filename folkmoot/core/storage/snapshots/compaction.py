@@ -41,7 +41,7 @@ from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKe
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk.files import Files
-from folkmoot.core.storage.log.segment import Segment, read_records
+from folkmoot.core.storage.log.segment import Segment, corrupt, read_records
 from folkmoot.core.storage.snapshots.compaction_plan import to_rewrite
 from folkmoot.core.storage.snapshots.snapshot_blocks import ItemsBlock
 from folkmoot.core.storage.snapshots.snapshot_file import SpaceCheck, read_items
@@ -274,6 +274,8 @@ class Compaction:
             start, end = segment.span(live[at], _RAW_BYTES)
             data = self._files.read(segment.name, start, end - start)
             where = self._files.describe(segment.name)
+            if len(data) < end - start:
+                raise corrupt(where, start + len(data), f"the file ends before offset {end}")
             for batch in read_records(data, segment, start, where):
                 if at < len(live) and batch.last_index >= live[at]:
                     at = yield from self._copy_batch(batch, live, at)
