@@ -11,6 +11,11 @@ def lease_name(number: int, label: str) -> str:
     return f"lease {number} ({label})"
 
 
+def label_in(name: str) -> str:
+    """Return the label that `lease_name` put into a name."""
+    return name.partition(" (")[2].removesuffix(")")
+
+
 def names_lease(name: str, session: int) -> bool:
     """Return whether the owner with this name and session ID is a lease. For display only."""
     return name.startswith(lease_name(session, "")[:-1])

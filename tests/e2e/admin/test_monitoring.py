@@ -147,7 +147,9 @@ def test_check(cluster: LocalCluster) -> None:
 
 
 @pytest.fixture
-def prometheus(cluster: LocalCluster) -> Iterator[Callable[[str], list[Any]]]:
+def prometheus(
+    cluster: LocalCluster, request: pytest.FixtureRequest
+) -> Iterator[Callable[[str], list[Any]]]:
     """Run it from the files that users get, but in a hurry; yield how to ask it."""
     folder, address = cluster.directory, f"127.0.0.1:{free_ports(1)[0]}"
     certificates.issue(folder / "certs", "client", "prometheus")
@@ -155,9 +157,10 @@ def prometheus(cluster: LocalCluster) -> Iterator[Callable[[str], list[Any]]]:
     (job,) = config["scrape_configs"]
     job["static_configs"] = [{"targets": [address_of(cluster, one) for one in (1, 2, 3)]}]
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
-    (folder / "alerts.yml").write_text(
-        re.sub(r": (1|15)m", ": 1s", (FILES / "alerts.yml").read_text())
-    )
+    rules = re.sub(r": (1|15)m", ": 1s", (FILES / "alerts.yml").read_text())
+    for name in getattr(request, "param", ()):  # slower alerts that a test needs
+        rules = re.sub(rf"(?s)({name}.*?for): 5m", r"\1: 1s", rules)
+    (folder / "alerts.yml").write_text(rules)
 
     def query(text: str) -> list[Any]:
         with closing(HTTPConnection(address)) as connection:
@@ -198,6 +201,37 @@ def test_alerts_and_dashboard(
     }
     for fault in faults(cluster):
         until(firing, expected[fault])
+
+
+@needs_prometheus
+@pytest.mark.rotating
+@pytest.mark.parametrize("prometheus", [("LimitNear", "CredentialEnds")], indirect=True)
+def test_limit_alerts_fire_and_end_with_their_remedies(cluster, prometheus):
+    def firing():
+        found = prometheus('ALERTS{alertstate="firing",limit!=""}')
+        return {one["metric"]["limit"] for one in found}
+
+    certs = cluster.directory / "certs"
+    folder, _ = certificates.issue(certs, "client", "shop", 5)
+    run(cluster.url, "access allow shop visits write")
+    run(cluster.url, "access quota shop --resources 5")
+    with folkmoot.sync.open(cluster.url, tls=folder) as shop:
+        for number in range(4):
+            shop.counter(f"visits/{number}").add()
+        until(firing, {"quota_resources", "client_certificate"})
+        report = run(cluster.url, "doctor")
+        assert "for 'client/shop': 4 of 5 used (80%), top prefix 'visits/'" in report
+        assert report.count("`folkmoot certs issue client shop`") == 1
+        assert not re.search("shop|visits", get(cluster, "/metrics", "me")[1])
+        assert "lasts 4 more days" in run(cluster.url, "check --critical credentials=7", 2)
+        as_shop = {"FOLKMOOT_TLS_DIRECTORY": str(folder)}
+        line = "check --warning sync=none --critical limits=1"
+        assert "needs admin" in run(cluster.url, line, 3, **as_shop)
+        run(cluster.url, "access quota shop --resources 50")
+        certificates.issue(certs, "client", "shop")
+        until(firing, set())
+    certificates.issue(certs, "client", "prometheus", 5)
+    until(firing, {"client_certificate"})
 
 
 def test_a_second_member_of_three_may_not_be_stopped(cluster: LocalCluster) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
+from folkmoot.core.diagnostics.lease_names import label_in
 from folkmoot.core.diagnostics.status import LimitReading
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
@@ -109,8 +110,9 @@ def top_prefix(names: Iterable[str]) -> str:
 
 def _top_client(sessions: list[Session]) -> str:
     """Name the program that has half of the sessions, or else the top identity or address."""
-    name = _commonest(one.client_name for one in sessions)
-    if name and 2 * sum(one.client_name == name for one in sessions) >= len(sessions):
+    names = [label_in(one.client_name) if one.is_lease else one.client_name for one in sessions]
+    name = _commonest(names)
+    if name and 2 * names.count(name) >= len(sessions):
         return name
     return _commonest(
         one.identity if one.identity.startswith(CLIENT) else one.origin or one.client_name

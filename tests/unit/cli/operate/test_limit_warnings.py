@@ -87,4 +87,4 @@ def test_the_owner_of_most_leases_is_named(run, application, monkeypatch):
     for _ in range(4):
         application.lease(ttl=60)
     (warning,) = json.loads(run(f"{CHECK} --json"))["limits"]
-    assert (warning["limit"], warning["state"], warning["client"]) == ("leases", "near", "127.0.0.1")
+    assert (warning["limit"], warning["state"], warning["client"]) == ("leases", "near", "shop")
