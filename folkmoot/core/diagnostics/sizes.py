@@ -1,4 +1,7 @@
-"""Formats sizes for messages."""
+"""Formats sizes for messages.
+
+Pure: no I/O, no clock, no randomness.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """The type of a server's status, which `Cluster.status()` and `/status.json` return.
 
+Pure: no I/O, no clock, no randomness.
+
 Each component of a server produces one section, and `StatusReport` merges them into a `Status`.
 Read keys by subscript: mypy rejects a misspelt subscript, but accepts a misspelt `.get()`.
 

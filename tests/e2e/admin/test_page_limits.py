@@ -3,10 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
-import folkmoot.sync
 from folkmoot.settings import certificates
-from tests.support.browser import HOSTILE, needs_chromium, scene
-from tests.support.cli.secure import run
+from tests.support.browser import needs_chromium, scene
 
 __all__ = ["scene"]  # fixtures
 
@@ -15,30 +13,31 @@ pytestmark = [pytest.mark.timeout(180), pytest.mark.rotating, needs_chromium]
 
 @pytest.mark.parametrize("scene", [True], indirect=True)
 def test_only_an_administrator_sees_the_limits(scene, tmp_path):
-    page, url, prefix = scene.page, scene.cluster.url, HOSTILE + "/"
+    page, prefix = scene.page, "<b>&visits/"
 
     def sign_in(name):
-        page.get_by_label("Token").fill(run(url, f"token issue {name}").strip())
+        page.get_by_label("Token").fill(scene.run(f"token issue {name}"))
         page.get_by_role("button", name="Sign in").click()
 
-    for line in "on", "allow shop * write", "quota shop --resources 5":
-        run(url, f"access {line}")
+    for line in "on", "allow shop * write", "quota shop --resources 2":
+        scene.run(f"access {line}")
     folder, _ = certificates.issue(scene.cluster.directory / "certs", "client", "shop", 5)
-    with folkmoot.sync.open(url, tls=folder) as shop:
-        for number in range(4):
-            shop.counter(f"{prefix}{number}").add()
-        scene.go("limits")
-        sign_in("me")
-        notices = page.get_by_role("alert")
-        expect(notices).to_contain_text("folkmoot access quota shop --resources N")
-        expect(notices).to_contain_text("expires in 4 days")  # its client uses another member
-        expect(page.get_by_role("row", name="quota of resources")).to_contain_text(prefix)
-        page.screenshot(path=tmp_path / "limits.png", full_page=True)
-        page.set_viewport_size({"width": 360, "height": 700})
-        assert page.evaluate("document.documentElement.scrollWidth") <= 360
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FOLKMOOT_TLS_DIRECTORY", str(folder))
+        for number in range(2):
+            scene.start("shop", f"lock {prefix}{number} -- sleep 600")
+    scene.go("limits")
+    sign_in("me")
+    notices = page.get_by_role("alert")
+    expect(notices).to_contain_text("folkmoot access quota shop --resources N")
+    expect(notices).to_contain_text("expires in 4 days")  # its client uses another member
+    expect(page.get_by_role("row", name="quota of resources")).to_contain_text(prefix)
+    page.screenshot(path=tmp_path / "limits.png", full_page=True)
+    page.set_viewport_size({"width": 360, "height": 700})
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
-        page.get_by_role("button", name="Sign out").click()
-        sign_in("stranger")
-        expect(page.locator("#view")).to_contain_text("Only administrators")
-        expect(notices).not_to_contain_text("expires")
-        expect(notices).not_to_contain_text("shop")
+    page.get_by_role("button", name="Sign out").click()
+    sign_in("stranger")
+    expect(page.locator("#view")).to_contain_text("Only administrators")
+    expect(notices).not_to_contain_text("expires")
+    expect(notices).not_to_contain_text("shop")
