@@ -314,9 +314,9 @@ class ClusterView:
     def health(self) -> str:
         """One word on the whole.
 
-        "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off or
-        stalled, or a link between voters is dead), "stalled" (no quorum stores entries), "no
-        leader", "down", or "disk low" or "memory low" (writes are refused).
+        "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off,
+        stalled or damaged, or a link between voters is dead), "stalled" (no quorum stores entries),
+        "no leader", "down", or "disk low" or "memory low" (writes are refused).
         """
         if not self.up:
             return "down"
@@ -328,7 +328,8 @@ class ClusterView:
             return "stalled"
         voters = {one.node_id: one for one in self.members if one.voter}
         has_dead_link = any(voters.keys() & one.dead_links.keys() for one in voters.values())
-        if has_dead_link or not all(one.is_storing for one in self.members):
+        is_damaged = any(one.storage["damage"] or one.storage["log_lost"] for one in self.members)
+        if has_dead_link or is_damaged or not all(one.is_storing for one in self.members):
             return "degraded"
         return "catching up" if any(one.is_behind for one in self.members) else "healthy"
 

@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
+from folkmoot.core.diagnostics.damage_advice import remedy as damage_remedy
 from folkmoot.core.diagnostics.limits import (
     DAY_S,
     LIMITS,
@@ -186,6 +187,7 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice
+        yield from _file_faults(view, one)
         yield from _network_faults(view, one)
         if one.reported["certificate_reload_failed"]:
             text = f"member {one.node_id} cannot load its new certificate files"
@@ -210,6 +212,17 @@ def _advice_for_broken(view: ClusterView) -> str:
                     f"{keeper.node_id}: `{rescue_command(index, directory)}`."
                 )
     return advice
+
+
+def _file_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
+    """Yield the problem of a running member whose data files are damaged, removed or replaced."""
+    advice = damage_remedy(is_alone=len(view.members) == 1)
+    if loss := member.storage["log_lost"]:
+        yield State.CRITICAL, f"member {member.node_id} refuses writes: {loss}", advice
+    elif damage := member.storage["damage"]:
+        more = f" (and {len(damage) - 1} more)" if damage[1:] else ""
+        text = f"member {member.node_id} has a damaged file, and could not restart: {damage[0]}"
+        yield State.CRITICAL, text + more, advice
 
 
 def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:

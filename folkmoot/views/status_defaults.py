@@ -44,6 +44,8 @@ NO_STORAGE: StorageStatus = {
     "compaction_index": 0,
     "rescue_bytes": 0,
     "past_bytes": 0,
+    "damage": [],
+    "log_lost": "",
     "key": None,
     "bytes_by_key": {},
     "failure": "",

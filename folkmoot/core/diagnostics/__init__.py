@@ -14,6 +14,7 @@ other modules are independent helpers:
     unapplied         warnings about ignored arguments and truncated results
     internal_members  hides library-only members of public classes
     lease_names       display names of leases
+    damage_advice     the remedies for damaged or lost data files
     rescue_advice     the command to recommend for a broken resource
 
 Any package may import this one. It may import only the foundation modules, such as `core.errors`.

@@ -142,6 +142,8 @@ class StoreStatus(SnapshotFilesStatus):
     compaction_index: int
     rescue_bytes: int
     past_bytes: int
+    damage: list[str]
+    """Describes each file that is known to be damaged or missing."""
     key: str | None
     bytes_by_key: dict[str, int]
     failure: str
@@ -161,6 +163,8 @@ class SyncStatus(TypedDict):
 class DiskStatus(StoreStatus, SyncStatus):
     """The part of `StorageStatus` that the storage driver reports."""
 
+    log_lost: str
+    """Which file of the log was removed or replaced, or "". If set, writes are refused."""
     compacting: bool
 
 
