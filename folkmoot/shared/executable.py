@@ -5,6 +5,9 @@ import sys
 
 from folkmoot.system import ownership, processes
 
+PROCESS_LABEL = "folkmoot-shared-server"
+"""The command-line argument that identifies a background server in a list of processes."""
+
 
 def interpreter() -> str:
     """Find this environment's Python. Under uWSGI, `sys.executable` is another program."""

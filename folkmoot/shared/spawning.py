@@ -13,12 +13,10 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from folkmoot.core.runtime import native
 from folkmoot.shared import boot
-from folkmoot.shared.executable import interpreter
+from folkmoot.shared.executable import PROCESS_LABEL, interpreter
 from folkmoot.shared.layout import Layout
 from folkmoot.system import ownership, processes
 
-PROCESS_LABEL = "folkmoot-shared-server"
-"""The command-line argument that identifies a background server in a list of processes."""
 _PROGRAM = (
     f"import json,os,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);"
     "sys.path[:]=r['path'];from folkmoot.shared.boot import main;main(r)"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.shared.spawning import PROCESS_LABEL
+from folkmoot.shared.executable import PROCESS_LABEL
 from folkmoot.system.service_unit import ServiceUnit
 
 GRACE_S = 80.0

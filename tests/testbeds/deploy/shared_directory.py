@@ -125,7 +125,7 @@ class Containers(Services):
             f"""FROM python:3.13-slim
             COPY --from=folkmoot /opt/folkmoot /opt/folkmoot
             ENV PATH=/opt/folkmoot/bin:$PATH
-            COPY *.py .
+            COPY *.py /opt/shop/
             {DOCKERFILE}""",
         )
         self.run(f"cp {SHOP} web.py; cp {SHOP} worker.py; docker build -t shop .")
