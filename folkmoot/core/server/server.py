@@ -74,6 +74,7 @@ from folkmoot.core.state.machine_faults import KnownFault, Outvoted
 from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.guarded import GuardedFiles
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.metadata import manifest
@@ -141,6 +142,7 @@ class Server:
         self._files = files
         self._tracebacks: deque[float] = deque(maxlen=TRACEBACKS_MAX)
         """The times at which the most recent tracebacks were logged."""
+        self._is_stopping = False
         self._stopped = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -150,16 +152,25 @@ class Server:
         """
         try:
             await self._serve(task_status)
+        except StorageError as error:
+            if not (self._is_stopping and self.disk.has_lost_log):
+                raise
+            log.warning("%s", error)  # a test may remove its directory before it closes the node
         finally:  # even if closing the log fails, because `stop` may be waiting in a shielded scope
             self._stopped.set()
 
     async def _open(self) -> None:
         """Open the data directory and recover. After an abandoned join, join again."""
         given = self.config
-        store = self._open_store(await self._identity())
+        identity, guard = await self._identity(), None
+        if isinstance(self._files, DirectoryFiles):
+            guard = GuardedFiles(self._files, is_embedded=given.is_embedded)
+        store = self._open_store(guard or self._files, identity)
         self.config = self.config.as_node(store.identity.node_id)
         in_memory = isinstance(self._files, MemoryFiles)
-        self.disk = DiskDriver(store, self.wakeup, self.config.storage, in_memory=in_memory)
+        self.disk = DiskDriver(
+            store, self.wakeup, self.config.storage, in_memory=in_memory, guard=guard
+        )
         try:
             if self.config.data_dir and not (in_memory or self.config.is_embedded):
                 self.disk.watch(self.config.data_dir)
@@ -175,11 +186,10 @@ class Server:
             self.config = given
             await self._open()
 
-    def _open_store(self, identity: Identity) -> LogStore:
-        files = self._files
+    def _open_store(self, files: Files, identity: Identity) -> LogStore:
         store = LogStore.open(files, self.config.storage, identity)
         try:
-            has_later_receipt = isinstance(files, DirectoryFiles) and receipts.reaches_beyond(
+            has_later_receipt = isinstance(files, GuardedFiles) and receipts.reaches_beyond(
                 files.describe(layout.HARD_STATE), store.last_index
             )
             recover_tail(store, files.describe(""), has_later_receipt)
@@ -325,6 +335,7 @@ class Server:
             raise StorageError(f"{config.data_dir}: {error}") from error
         if self.replica.local.is_persistent:
             self.replica.limits.memory = memory_use
+        self.disk.report_to(self.replica.local)
         self.loop = MemberLoop(self.replica, self.disk.housekeeping, self._receive)
         self.incoming = IncomingLinks(
             self.replica, config.limits, self.clock, self.wakeup.set, self._peer_greeted
@@ -593,7 +604,7 @@ class Server:
         The wait for a transfer or a compaction is limited to STOP_TIMEOUT_S. Idempotent.
         """
         if self.loop.stop_by is None:
-            self.incoming.is_closing = True
+            self._is_stopping = self.incoming.is_closing = True
             self.loop.stop_by = self.clock() + STOP_TIMEOUT_S
             self.wakeup.set()
         await self._stopped.wait()
