@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full."
           description: "Free some space. Writes need a majority of members with space."
+      - alert: FolkmootDataDamaged
+        expr: folkmoot_data_damaged == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A data file of {{ $labels.instance }} is damaged or missing."
+          description: "Do not restart the server, which still has the data in memory. `folkmoot doctor` shows the remedy."
       - alert: FolkmootMemoryLow
         expr: folkmoot_memory_low == 1
         for: 1m

@@ -129,6 +129,9 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
             value /= 1000
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         yield kind(f"folkmoot_{name}", meaning, value)
+    is_damaged = bool(found["storage"]["damage"] or found["storage"]["log_lost"])
+    text = "1 while a file in the data directory is known to be damaged or missing."
+    yield GaugeMetricFamily("folkmoot_data_damaged", text, is_damaged)
     yield from _of_members(found)
     yield from _of_limits(found["limits"], found["limits_refusing"])
     yield from _of_queues(found.get("queues", {}))

@@ -30,6 +30,7 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "ManyElections": {"term": ("90+0", "1+1")},
     "DiskWillFill": {"disk_free_bytes": ("1000-1", "1000-2"), "disk_reserve_bytes": ("99+0",) * 2},
     "DiskLow": {"disk_low": ("0+0", "1+0")},
+    "DataDamaged": {"data_damaged": ("0+0", "1+0")},
     "MemoryLow": {"memory_low": ("0+0", "1+0")},
     "ManyConnections": {"connections": ("7+0", "9+0"), "connections_limit": ("10+0",) * 2},
     "LimitNear": {

@@ -227,6 +227,8 @@ def remedy_for(reading: LimitReading) -> str:
     """Return the remedy of a reading's limit, with its client and prefix filled in."""
     names = {"CLIENT": reading["client"].removeprefix("client/"), "PREFIX": reading["prefix"]}
     remedy = LIMITS[reading["limit"]].remedy
+    if "CLIENT" in remedy and not reading["client"]:
+        remedy = f"`folkmoot doctor` names the client. {remedy}"
     return re.sub("CLIENT|PREFIX", lambda word: shlex.quote(names[word[0]] or word[0]), remedy)
 
 

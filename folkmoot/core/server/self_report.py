@@ -81,7 +81,10 @@ def memory_use() -> tuple[int, int] | None:
 
     Returns None except on Linux, because other systems grow their swap space on demand.
     """
-    usage = host.usage() if sys.platform == "linux" else {}
+    try:
+        usage = host.usage() if sys.platform == "linux" else {}
+    except (ImportError, OSError):  # no descriptor is free, which must not stop the server
+        return None
     used, free = usage.get("resident_bytes"), usage.get("memory_free_bytes")
     return (int(used), int(free)) if used and free is not None else None
 

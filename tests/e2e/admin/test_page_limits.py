@@ -19,7 +19,7 @@ def test_only_an_administrator_sees_the_limits(scene, tmp_path):
         page.get_by_label("Token").fill(scene.run(f"token issue {name}"))
         page.get_by_role("button", name="Sign in").click()
 
-    for line in "on", "allow shop * write", "quota shop --resources 2":
+    for line in "on", "allow shop * lock", "quota shop --resources 2":
         scene.run(f"access {line}")
     folder, _ = certificates.issue(scene.cluster.directory / "certs", "client", "shop", 5)
     with pytest.MonkeyPatch.context() as patch:

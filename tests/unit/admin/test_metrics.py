@@ -80,6 +80,12 @@ def test_each_alert_fires_when_it_should_and_not_else(tmp_path: Path) -> None:
     promtool("test", "rules", path)
 
 
+@pytest.mark.parametrize("fault", [{}, {"damage": ["a file is missing"]}, {"log_lost": "deleted"}])
+async def test_damage_is_exported(found, fault):
+    found["storage"] |= fault
+    assert f"\nfolkmoot_data_damaged {len(fault)}.0\n" in render(found)
+
+
 async def test_lag_is_what_a_member_has_not_confirmed(found: dict[str, Any]) -> None:
     found["last_index"] = 10
     found["members"] = [{"node_id": 2, "last_contact_s": 0.0, "match_index": 7}]
