@@ -56,7 +56,7 @@ class Attachment:
             self._failures.clear()
             self._launcher.discard_preloaded()
             await _share(self.layout.sessions)
-            check_not_replaced(self.layout.root)
+            check_not_replaced(self.layout.root, may_connect=True)
             self._claim.acquire()
         except OSError as error:
             raise StorageError(f"cannot share {self.layout.root}: {error}") from error
@@ -85,9 +85,10 @@ class Attachment:
     async def _prepare(self) -> None:
         layout = self.layout
         directory.validate(layout.root)
-        check_not_replaced(layout.root)
+        check_not_replaced(layout.root, may_connect=True)
         if self._last_server is not None:
-            directory.require_data(layout.root)  # never recreate a deleted directory
+            if not layout.has_lost_log():  # otherwise its server may still have the data
+                directory.require_data(layout.root)  # never recreate a deleted directory
         elif not layout.exists():  # fail before creating anything
             interpreter()
             if self._own.machines:

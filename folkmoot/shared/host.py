@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -27,6 +27,8 @@ from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.installation import Installation
 from folkmoot.shared.layout import POLL_S, Layout
+from folkmoot.shared.lost_log import LostLogKeeper
+from folkmoot.shared.path_claim import check_not_replaced
 from folkmoot.shared.termination import Termination
 from folkmoot.system import endpoint, event_loop, volumes
 from folkmoot.system.descriptors import room_for_links
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from folkmoot.admin.owner import OwnerConsole
 
 log = loggers.server
+_Acceptor = Callable[[], Coroutine[None, None, None]]
 
 CHECK_INTERVAL_S = 0.2
 TAKEOVER_TIMEOUT_S = 30.0
@@ -63,6 +66,9 @@ async def take_over(layout: Layout) -> None:
             f"the server for {layout.root} did not exit within {TAKEOVER_TIMEOUT_S:g} s: stop the "
             f"process named in {layout.root}/LOCK"
         )
+    check_not_replaced(layout.root)
+    with suppress(FileNotFoundError):
+        os.unlink(layout.log_lost)
     if not directory.has_data(layout.root):
         directory.sync_parents(layout.root)
 
@@ -75,6 +81,8 @@ class Host:
         self._origin = layout.origin()
         self._node = node
         self._info = info
+        assert node.server.disk.guard is not None, "a shared directory is on a real disk"
+        self._lost_log = LostLogKeeper(layout, node.server.disk.guard)
         self._installation = Installation()
         self._stopping = anyio.Event()
         self._links = BaseTransport(send_buffer_bytes_max=node.config.limits.send_buffer_bytes_max)
@@ -90,16 +98,10 @@ class Host:
         close_dead_sessions(replica, layout)
         with suppress(FileNotFoundError):
             os.unlink(layout.receipts)  # a killed server's, which this one may not replace
-        with (
-            endpoint.listening(layout.socket) as data,
-            endpoint.listening(layout.control) as control,
-            endpoint.listening(layout.console) as console,
-            ExitStack() as stack,
-        ):
+        with ExitStack() as stack:
+            acceptors = self._listen(stack)
             async with self._links, anyio.create_task_group() as tasks:
-                tasks.start_soon(_accept, data, self._serve_client)
-                tasks.start_soon(_accept, control, self._describe)
-                tasks.start_soon(_accept, console, self._serve_console)
+                _start_all(tasks, acceptors)
                 tasks.start_soon(self._installation.load_later)
                 if self._info.background:
                     self._issue_receipts(stack, tasks)
@@ -107,10 +109,23 @@ class Host:
                 log.info("serving shared://%s", layout.root)
                 task_status.started()
                 while not self._stopping.is_set():
+                    self._lost_log.poll(lambda: _start_all(tasks, self._listen(stack)))
                     self._stop_if_unneeded()
                     with anyio.move_on_after(CHECK_INTERVAL_S):
                         await self._stopping.wait()
                 await self._node.stop()
+
+    def _listen(self, stack: ExitStack) -> list[_Acceptor]:
+        """Create the sockets, and return the functions that accept their connections."""
+        layout = self._layout
+        return [
+            partial(_accept, stack.enter_context(endpoint.listening(path)), serve)
+            for path, serve in (
+                (layout.socket, self._serve_client),
+                (layout.control, self._describe),
+                (layout.console, self._serve_console),
+            )
+        ]
 
     def stop(self, reason: str) -> None:
         """Begin to stop the node. Idempotent."""
@@ -151,12 +166,17 @@ class Host:
         has_sockets = os.path.exists(layout.socket) and os.path.exists(layout.control)
         clients = (pid for link, pid in self._client_pids.items() if not link.closed)
         if not has_sockets or not layout.serving.is_intact():
-            self.stop(f"files in {layout.path} were moved or deleted")
+            reason = f"files in {layout.path} were moved or deleted"
         elif layout.takeover.is_held():
-            self.stop("another server is taking over")
+            reason = "another server is taking over"
         elif layout.users.try_acquire():  # held until exit, so a new client waits for that
-            self.stop("no process has the directory open")
-        elif reason := self._termination.reason_to_stop(clients, anyio.current_time()):
+            reason = "no process has the directory open"
+        else:
+            reason = ""
+        if reason and self._lost_log.must_stay():
+            layout.users.release()  # the clients have locked a file that was since replaced
+            reason = ""
+        if reason := reason or self._termination.reason_to_stop(clients, anyio.current_time()):
             self.stop(reason)
 
     async def _describe(self, sock: socket.socket, pid: int) -> None:
@@ -210,6 +230,11 @@ class Host:
             self._with_receipt.add(link)
         with anyio.CancelScope(shield=True):  # until the link owns the socket
             await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
+
+
+def _start_all(tasks: TaskGroup, functions: list[_Acceptor]) -> None:
+    for function in functions:
+        tasks.start_soon(function)
 
 
 async def _accept(
