@@ -109,7 +109,10 @@ class AdminRequests:
         request_id, operation, arguments = request
 
         def reply(result: object) -> None:
-            frame = encode(FrameType.ADMIN_RESULT, request_id, None, result)
+            code = None
+            if isinstance(result, FolkmootError):
+                code, result = result.code, Exception.__str__(result)
+            frame = encode(FrameType.ADMIN_RESULT, request_id, code, result)
             self._meter.work += len(frame) // ANSWER_BYTES_PER_WORK
             connection.put(frame)
 
@@ -135,5 +138,4 @@ class AdminRequests:
                 numbers = [one for one in arguments if isinstance(one, int)]
                 access_control.audit("admin", connection, operation=operation, arguments=numbers)
         except FolkmootError as error:
-            text = Exception.__str__(error)
-            connection.send(FrameType.ADMIN_RESULT, request_id, error.code, text)
+            reply(error)

@@ -40,6 +40,7 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecMismatch, encode
 from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.lost_log import without_writes
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.upgrade import Upgrade
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
@@ -137,6 +138,8 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
+        if (loss := self._local.log_loss()) and self._local.is_alone:
+            group = without_writes(connection, group, self._local.multiplexer.directory, loss)
         if self._feature_gate.is_needed:
             group = self._feature_gate.sift(connection, group, now)
         if group.count < count:
