@@ -34,6 +34,6 @@ async def list_usage(cluster: Cluster, prefix: str, timeout_s: float) -> list[Li
                 "resource sizes and deletion by prefix need release 0.8.0 or later: "
                 "upgrade all servers"
             ) from None
-        found += [Listed(ResourceInfo(*row), *usage) for row, *usage in rows]
+        found += [Listed(ResourceInfo(*row[0]), *row[1:]) for row in rows]
         if len(rows) < LIST_MAX:
             return found
