@@ -6,14 +6,15 @@ that range raises MachineFault, unless an operator has quarantined it. A sole vo
 with custom machines, replays the range before it writes or sends anything. A faulty machine is thus
 found before the member announces that machine's version.
 
-The record is written at a clean stop, unless the disk is full. A sole voter with custom machines
-also writes it before each reply, without a sync: if that server is killed and restarts with a
-faulty machine, no other voter can correct it. The record covers only synced entries, because a
-crash may lose the others. Entries that are applied without a sync never change a custom machine.
+The record is written at a clean stop, unless the disk is full. It covers only synced entries,
+because a crash may lose the others. Entries that are applied without a sync never change a custom
+machine.
 
-Changed code can also give an entry another effect without failing. Every member with custom
-machines and a data directory therefore records the outcome of each batch before it replies, and
-compares its next replay with those records (see `outcomes/`).
+Changed code can also give an entry another effect without failing, and a server may be killed.
+Every member with custom machines and a data directory therefore writes the outcome of each batch
+before it replies, without a sync, and compares its next replay with them (see `outcomes/`). A sole
+voter, which no other voter can correct, also updates the record before each reply if the outcomes
+are not enough: when a machine has failed since the snapshot, or the outcomes may be incomplete.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class AppliedLog:
         self._replica, self._store = replica, store
         self._recorded = _recorded_index(store)
         self._recorder: Recorder | None = None
-        self._has_warned = False
+        self._was_full = False
 
     def replay(self) -> Generator[tuple[int, int], None, None]:
         """Apply the entries that are known to be committed, yielding the progress.
@@ -111,9 +112,12 @@ class AppliedLog:
         ]
 
     def _record_turn(self) -> None:
+        replica, store = self._replica, self._store
         if self._recorder is not None:
             self._unless_full(self._recorder.flush)
-        if self._replica.multiplexer.index <= self._store.durable_index and self._is_sole:
+            if not (self._was_full or replica.findings.found_after(store.compaction.index)):
+                return  # the outcomes say as much, so one write is enough
+        if replica.multiplexer.index <= store.durable_index and self._is_sole:
             self._record(durably=False)
 
     def _record(self, *, durably: bool) -> None:
@@ -129,9 +133,9 @@ class AppliedLog:
         try:
             write()
         except StorageFull as error:  # a member with a full disk must still run and stop
-            if not self._has_warned:
+            if not self._was_full:
                 log.warning("the next start cannot check its machines on recent entries: %s", error)
-            self._has_warned = True
+            self._was_full = True
 
 
 def _recorded_index(store: LogStore) -> int:

@@ -439,7 +439,6 @@ async def test_doctor_reports_a_different_state(deployed, kind):
 async def test_writes_that_fail_in_replay_after_a_power_cut_are_rescued(deployed, monkeypatch):
     monkeypatch.setattr("folkmoot.core.state.machine_faults.votes.SETTLED_MS", 10**9)
     async with deployed(Embedded, "kill") as site:
-        await anyio.Path("data/applied").unlink()
         await anyio.Path("data/outcomes").unlink()
         site.install(2, typo="command")
         error = await use_every_hook(site)

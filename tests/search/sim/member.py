@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 import attrs
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import ConfigError, Overloaded, StorageError
+from folkmoot.core.errors import ConfigError, Overloaded, ReplayMismatch, StorageError
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import MemberInfo
@@ -267,6 +267,8 @@ class Member:
         if self.world.options.replays_first:
             with self._crashing_on_errors():
                 end_of(self._applied_log.replay())
+                if differences := self.replica.report.replay_differences():
+                    raise Violation(f"AppliedStays: server {self.name} replays to {differences}")
         if self.is_up:
             for link in self.links.values():
                 link.open()
@@ -276,6 +278,8 @@ class Member:
     def _crashing_on_errors(self) -> Iterator[None]:
         try:
             yield
+        except ReplayMismatch as error:
+            raise Violation(f"AppliedStays: server {self.name} is refused: {error}") from error
         except (PowerCut, StorageError) as error:  # while it records what it has applied
             self.disk.failed(error)
         except (ConfigError, MachineFault) as error:

@@ -69,7 +69,9 @@ class ReplayCheck:
             if not is_built_in(kind)
         }
         header, records = store.outcomes.read()
-        previous, reported = header or ({}, [])
+        if header is None or header[0] != store.identity.directory_id:
+            header, records = (None, {}, []), []
+        _, previous, reported = header
         self._changes = {
             name: parts
             for name, own in self.fingerprints.items()
@@ -101,6 +103,7 @@ class ReplayCheck:
         A quarantine, a majority's verdict or corrected code can add or remove a fault. That rightly
         changes the later commands of the resource, and whatever was done together with them.
         """
+        self._is_sole_voter = members.is_alone(store.identity.node_id)
         is_sole = len(members.members) <= 1
         self._to_accept = (
             _ACCEPT_ALONE.format(store.outcomes.path) if is_sole else _ACCEPT_IN_CLUSTER
@@ -137,15 +140,16 @@ class ReplayCheck:
                 self._excused.add(resource.name)
 
     def _refuse_new_faults(self, applied: Applied) -> None:
-        """Raise MachineFault if changed code fails, or a call is interrupted, for the first time.
+        """Raise MachineFault if a machine fails in a batch where it had succeeded.
 
-        `Multiplexer.expect` does not cover this for a member of a cluster that was killed.
+        `Multiplexer.expect` does not cover the last entries of a server that was killed. In a
+        cluster, an exception from unchanged code is left to the majority's vote.
         """
         expected = self._excused | {number for _, number in self._state.known_faults}
         for one in applied.failed:
             if one.fault.resource_id in expected or one.cause is None:
                 return  # the batch's later faults may be consequences of this one
-            if self._changes or one.fault.is_timeout:
+            if self._changes or self._is_sole_voter or one.fault.is_timeout:
                 raise changed(one.resource, one.fault, one.cause) from one.cause
 
     def _compare_commands(

@@ -120,7 +120,8 @@ class Recorder:
         try:
             if snapshot_index != self._snapshot_index:
                 self._unwritten = [one for one in self._unwritten if one[0] > snapshot_index]
-                header = [self._fingerprints, [list(one) for one in self._differences]]
+                differences = [list(one) for one in self._differences]
+                header = [self._store.identity.directory_id, self._fingerprints, differences]
                 records = [*file.written_after(snapshot_index), *self._unwritten]
                 file.replace(header, records, durably=durably)
             else:

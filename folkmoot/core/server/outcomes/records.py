@@ -1,6 +1,9 @@
 """The contents of the file `outcomes`.
 
 Pure: no I/O, no clock, no randomness.
+
+The header has the data directory's ID, the fingerprint of each custom type, and the differences
+that the latest start reported. The records follow, each an `Outcome`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import itertools
 import shutil
 import sys
 from collections import deque
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import anyio
@@ -21,6 +21,7 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.server.outcomes import digests, recorder
 from folkmoot.core.server.outcomes.fingerprint import changed_parts, fingerprint_of
 from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Key, Keyring
@@ -251,12 +252,22 @@ async def test_the_state_that_was_last_served_is_the_one_to_keep(site):
     "code",
     [{"price": "time.perf_counter_ns()"}, {"price": "STARTED"}, {"limit": "int(os.environ['N'])"}],
 )
-async def test_unchanged_code_always_opens(site, code, monkeypatch):
+async def test_unchanged_code_opens_despite_a_difference(site, code, monkeypatch):
     monkeypatch.setenv("N", "10")
     await site.fill(**code)
     monkeypatch.setenv("N", "11")
     site.install(**code)
     assert (await site.read())[1] == ["main"]
+
+
+async def test_a_killed_sole_server_refuses_a_new_exception_from_any_code(site, monkeypatch):
+    monkeypatch.setenv("N", "10")
+    await site.fill(kill=True, limit="int(os.environ['N'])")
+    monkeypatch.setenv("N", "ten")
+    with pytest.raises(MachineFault, match="ValueError"):
+        await site.read()
+    monkeypatch.setenv("N", "10")
+    assert await site.read() == (PAID, [])
 
 
 async def test_deleting_the_file_accepts_one_change(site):
@@ -278,11 +289,12 @@ async def test_the_file_can_be_deleted_under_a_running_server(site):
 
 
 async def test_the_file_of_another_directory_checks_nothing(site):
-    await site.fill(limit=1)
-    shutil.move("data", "other")
-    await site.fill(also="self.paid.pop('bob', 0)", limit=8)
-    shutil.copy("other/outcomes", FILE)
-    assert await site.read() == ({"ann": 8}, [])
+    await site.fill()
+    with closing(DirectoryFiles("data")) as files:  # two logs can have identical batches
+        (_, *header), records = OutcomesFile(files).read()
+        OutcomesFile(files).replace([bytes(16), *header], records, durably=False)
+    site.install(price=2)
+    assert (await site.read())[1] == []
 
 
 async def test_a_backup_accepts_a_change_and_keeps_the_past(site):
