@@ -1,4 +1,4 @@
-"""A typing error in each hook of a machine, or changed logic, deployed in each way and corrected.
+"""A typing error or a hang in each hook, or changed logic, deployed in each way and corrected.
 
 Every cell checks that the error is reported, that the manual's remedy restores all acknowledged
 writes, and that a bystander on `shared://` keeps its lock. `THOROUGH=1` runs all cells.
@@ -22,6 +22,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.client.client import Client
+from folkmoot.core.server.hangs.limit import CallLimit
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.shared.layout import Layout
 from tests import ROOT
@@ -314,8 +315,7 @@ async def rescue(site, cluster, error):
     recipe = MANUAL.read_text().partition("### Rescue a broken resource")[2]
     commands, program = re.findall(r"```\w+\n(.*?)```", recipe, re.S)
     save, restore = commands.splitlines()
-    if later := re.search(r"with --before (\d+)", await cli(save.replace("4711", index))):
-        await cli(save.replace("4711", later[1]) + " --force")
+    await cli(save.replace("4711", index))
     await cli(restore)
     code = compile(program, MANUAL, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     await eval(code, {"folkmoot": folkmoot, "cluster": cluster, "Tally": site.machine})
@@ -391,6 +391,38 @@ async def test_a_typing_error_is_undone_by_correcting_it(deployed, kind, stop, v
                 await rescue(site, cluster, error)
 
 
+LIMITED_HOOKS = ["command", "query", "deadline", "session_end"]
+HANG_CELLS = [
+    *itertools.product([Shared, Servers], ["clean", "kill"], LIMITED_HOOKS),
+    *itertools.product([Shared], ["running"], LIMITED_HOOKS),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "stop", "hook"), rotating_cells(HANG_CELLS, 23))
+async def test_a_hang_costs_as_much_as_a_typing_error(deployed, monkeypatch, kind, stop, hook):
+    monkeypatch.setenv("FOLKMOOT_MACHINE_TIMEOUT_S", "0.5")
+    async with deployed(kind, stop) as site:
+        site.install(2, edits={f"# {hook}\n": "while True: pass\n"})
+        with CallLimit(0.5) as limit:  # as in `folkmoot server`, for the members in this process
+            limit.code.add([site.machine])
+            try:
+                await site.deploy()
+            except REFUSALS as refusal:
+                outcome, error = "refused", refusal
+                assert kind is not Shared or "while True" in str(error)
+            else:
+                error = await use_every_hook(site)
+                outcome = "broken" if isinstance(error, folkmoot.ResourceBroken) else "error"
+        assert "MachineTimeout" in str(error)
+        assert outcome == OUTCOMES[hook]
+        site.install(1 if outcome == "refused" else 3)
+        await site.deploy()
+        if outcome == "broken":
+            async with site.open() as cluster:
+                await rescue(site, cluster, error)
+
+
 DOUBLE = {"self.total += count": "self.total += 2 * count"}
 STRICT = {"type_version =": "folkmoot_strict_replay = True; type_version ="}
 # Edits of the source, and the error that refuses each. The log has add(1), and a rejected add(100).
@@ -442,6 +474,9 @@ async def test_writes_that_fail_in_replay_after_a_power_cut_are_rescued(deployed
         await anyio.Path("data/outcomes").unlink()
         site.install(2, typo="command")
         error = await use_every_hook(site)
+        index = re.search(r"--before (\d+)", str(error))[1]
+        save = f"folkmoot snapshot save early.fm --data data --before {index} --machine tally:Tally"
+        assert "repeat this with the corrected machine" in await cli(save)
         site.install(2)
         async with site.open() as cluster:
             await rescue(site, cluster, error)
@@ -454,18 +489,6 @@ async def test_log_check_fails_for_code_that_breaks_a_resource(deployed, hook):
     async with deployed(Embedded, "clean") as site, site.open():
         site.install(1, typo=hook)
         assert "cuont" in await cli("folkmoot log check data --machine tally:Tally", 70)
-        site.install(1)
-
-
-@pytest.mark.parametrize("stop", ["clean", pytest.param("running", marks=pytest.mark.rotating)])
-async def test_an_endless_loop_is_reported_and_blocks_nobody(deployed, stop):
-    async with deployed(Shared, stop) as site:
-        site.install(2)
-        module = anyio.Path(sys.path[0], "tally.py")
-        source = (await module.read_text()).replace("# command", "while True: pass")
-        await module.write_text(source + "import folkmoot.offline.hang_watch as w; w.CALL_MAX_S=1")
-        with pytest.raises(folkmoot.StorageError, match=r"(?s)add has not returned.*while True"):
-            await site.deploy()
         site.install(1)
 
 
