@@ -182,7 +182,7 @@ class ReplayCheck:
     def _follows_from_fault(self, commands: dict[int, Any]) -> bool:
         """Return whether a fault explains these commands' difference, and if so excuse them all."""
         targets: set[int | str] = {*commands}  # a resource that a command creates has its index
-        fences = set()
+        fences: set[int | None] = set()
         for reference, _, _, *fence in commands.values():
             targets.add(reference[0] if type(reference) is list else reference)
             if resource := self._resource(reference):

@@ -62,6 +62,8 @@ class Recorder:
         self._snapshot_index: int | None = None
         """The snapshot's index when the file was last replaced, or None if it must be replaced."""
         self._retry_at = -math.inf
+        self._index = 0
+        """The index of the last entry that was seen."""
         self._watch_all()
 
     def add(
