@@ -54,10 +54,8 @@ class HungQueries:
 
 
 def is_interrupted(error: BaseException) -> bool:
-    """Return whether an error was caused by MachineTimeout."""
-    seen = set()
-    link: BaseException | None = error
-    while link is not None and id(link) not in seen and not isinstance(link, MachineTimeout):
-        seen.add(id(link))
-        link = link.__cause__ or link.__context__
-    return isinstance(link, MachineTimeout)
+    """Return whether a query timed out, in its own code or in a constructor or argument check."""
+    cause = error.__cause__ or error.__context__
+    if isinstance(cause, CommandError):  # `Resource.refusal` has replaced the original error
+        cause = cause.__cause__
+    return isinstance(cause, MachineTimeout)

@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.client.client import Client
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.maintenance.rescue import RescueKeeper
 from folkmoot.core.server.hangs import watch
@@ -88,6 +89,16 @@ async def test_a_hung_query_fails_only_that_call(cluster, how):
         await get(cluster)
     set_hang("get", None)
     assert await get(cluster) == 1
+
+
+@pytest.mark.parametrize("place", ["get", "constructor"])
+async def test_a_hung_query_is_not_run_again_for_a_new_session(cluster, place):
+    addresses = cluster.client.core.connector.addresses.cluster.given
+    for how in "sleep", None:
+        set_hang(place, how)
+        async with Client(addresses, cluster.client._transport) as client:
+            with pytest.raises(folkmoot.CommandError, match="MachineTimeout"):
+                await client.resource("new", Hanging.type_name).query("get")
 
 
 def test_a_resent_query_gets_its_error_for_a_limited_time():
