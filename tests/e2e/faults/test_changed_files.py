@@ -4,7 +4,7 @@ import json
 import os
 import shutil
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.snapshot import compaction_policy
 from folkmoot.core.storage.disk import guarded
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.node import Node
 from tests.e2e.shared.machines import Tally
 from tests.support.cli.runner import cli
@@ -118,6 +119,20 @@ async def test_the_very_next_write_is_refused(mistake, word, monkeypatch, caplog
             assert await cluster.resource(Tally, "tally").command(Tally.add) == 2
     assert contents() == before
     assert caplog.text.count("writes are refused") == 1
+
+
+@pytest.mark.parametrize("removed", ["MANIFEST", "MANIFEST.new"])
+def test_a_loss_while_the_manifest_is_replaced(removed):
+    with closing(guarded.GuardedFiles(DirectoryFiles("data"))) as files:
+        files.is_alone = lambda: True
+        files.lock()
+        for name in "MANIFEST", "MANIFEST.new":
+            files.create(name)
+            files.write(name, 0, name.encode())
+        Path("data", removed).unlink()
+        files.rename("MANIFEST.new", "MANIFEST")
+        assert files.loss.startswith(f"{removed} was removed")
+        assert files.read("MANIFEST") == b"MANIFEST.new"
 
 
 @pytest.mark.anyio

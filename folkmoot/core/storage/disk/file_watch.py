@@ -22,7 +22,7 @@ SAMPLE_BYTES = 128
 _DESCRIPTOR_SHARE = 8
 """The watch uses at most one in this many of the descriptors that are free at startup."""
 _WATCHED = re.compile(
-    f"{layout.MANIFEST}|{layout.HARD_STATE}"
+    f"{layout.MANIFEST}|{re.escape(layout.NEW_MANIFEST)}|{layout.HARD_STATE}"
     f"|({layout.LOG_DIR}|{layout.SNAPSHOT_DIR})/{layout.DATA_FILE_PATTERN}"
 )
 _NO_SAMPLE = 0, b""

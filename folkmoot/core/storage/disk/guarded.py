@@ -73,7 +73,7 @@ class GuardedFiles:
         self._originals = _Originals(directory, self._watch)
         self._in_memory: OverlayFiles | None = None
         self._mutex = native.Lock()
-        """Guards the watch and the files in memory. It is never held during a sync."""
+        """Guards the watch and the files in memory. It is not held while a file is synced."""
         self._check_at = self._scan_at = self._paid_until = 0.0
         self._lost_at = math.inf
 
@@ -151,10 +151,6 @@ class GuardedFiles:
         with self._mutex:
             if not self.loss:
                 self._watch.add(name, is_written=is_written)
-
-    def _forget(self, name: str) -> None:
-        with self._mutex:
-            self._watch.forget(name)
 
     # -- the operations of `Files` -------------------------------------------------------------
 
@@ -235,12 +231,22 @@ class GuardedFiles:
                     self._watch.finished(file)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file."""
-        if not self.check():
-            self._forget(old)
-            self._forget(new)
+        """Rename a file. A watched target is examined first, as the rename hides any change."""
+        with self._mutex:
+            if new in self._watch.files:
+                self._scan()
+            if not self.loss:
+                try:
+                    self._directory.rename(old, new)
+                except StorageError:
+                    self._scan()
+                    if not self.loss:
+                        raise
+                else:
+                    self._watch.forget(old)
+                    self._watch.add(new)
+                    return
         self._run("rename", old, new)
-        self._add(new)
 
     def link(self, name: str, new: str) -> None:
         """Create a hard link. That fails once the log is lost, as it would need a copy."""
@@ -251,7 +257,8 @@ class GuardedFiles:
 
     def unlink(self, name: str) -> None:
         """Remove a file."""
-        self._forget(name)
+        with self._mutex:
+            self._watch.forget(name)
         if self.changed.get(name) != "removed":
             self._run("unlink", name)
 
