@@ -138,6 +138,7 @@ def test_a_loss_while_the_manifest_is_replaced(removed):
 @pytest.mark.anyio
 async def test_harmless_changes_are_no_loss(monkeypatch):
     monkeypatch.setattr(guarded, "SCAN_S", 0)
+    monkeypatch.setattr(guarded, "CHECK_S", 0)
     async with folkmoot.open("./data", machines=[Tally]) as cluster:
         tally = cluster.resource(Tally, "tally")
         await tally.command(Tally.add)
@@ -191,6 +192,7 @@ def test_a_sole_server_reports_it_and_its_data_is_saved(
     mistake, pattern, is_lost, has_backup, monkeypatch
 ):
     monkeypatch.setattr(guarded, "SCAN_S", 0)
+    monkeypatch.setattr(guarded, "CHECK_S", 0)
     with sole_server() as (cluster, url):
         mistake(path := newest(pattern))
         saving = cli("snapshot save saved.fm", 0 if has_backup else 74, url=url)
@@ -217,6 +219,7 @@ def test_a_sole_server_reports_it_and_its_data_is_saved(
 @pytest.mark.rotating
 def test_a_removed_snapshot_file_is_reported_and_still_saved(monkeypatch):
     monkeypatch.setattr(guarded, "SCAN_S", 0)
+    monkeypatch.setattr(guarded, "CHECK_S", 0)
     with sole_server() as (_, url):
         newest("prefix/*.items").unlink()
         assert ".items was removed" in cli("check", 2, url=url).text

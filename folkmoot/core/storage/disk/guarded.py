@@ -36,7 +36,7 @@ from folkmoot.system.processes import at_fork
 
 REUSE_S = 0.0002
 """The cheap check's result is reused for this long, so a command and its write share one."""
-CHECK_S, BURST_S = 0.005, 0.5
+CHECK_S, BURST_S = 0.02, 2.0
 """On average, the cheap check runs at most once in CHECK_S, which bounds its cost under load. Up to
 BURST_S of unused time is saved, so a server that is not busy checks before every write.
 """
@@ -182,8 +182,10 @@ class GuardedFiles:
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Write all of `data`. In a file of the log, later checks expect to find it."""
+        if time.monotonic() >= self._check_at:  # saves a call in the hot path
+            self.check()
         file = self._watch.files.get(name)
-        if self.check() or file is None or not file.is_log:
+        if self.loss or file is None or not file.is_log:
             self._run("write", name, offset, data)
             return
         with self._mutex:
