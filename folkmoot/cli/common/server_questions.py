@@ -44,6 +44,10 @@ class Expected(NamedTuple):
 ANYONE = Expected()
 
 
+class Dropped(ConnectionLost):
+    """The server accepted the connection, and then closed it."""
+
+
 class Conversation:
     """Questions and their answers, in the order of the questions.
 
@@ -136,7 +140,7 @@ class Conversation:
     def _lost(self, reason: str) -> ConnectionLost:
         is_plaintext = not (isinstance(self._stream, SecureStream) or shared_path(self.address))
         reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
-        return ConnectionLost(f"{self.address}: {reason}")
+        return Dropped(f"{self.address}: {reason}")
 
     def _silent(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s")
