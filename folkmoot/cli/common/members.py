@@ -14,12 +14,19 @@ import anyio
 
 from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.options import Options
-from folkmoot.cli.common.server_questions import ANYONE, Conversation, Expected, conversation
+from folkmoot.cli.common.server_questions import (
+    ANYONE,
+    Conversation,
+    Dropped,
+    Expected,
+    conversation,
+)
 from folkmoot.core.errors import (
     ConfigError,
     ConnectionLost,
     FolkmootError,
     OtherCluster,
+    Overloaded,
     PermissionDenied,
     StorageError,
 )
@@ -30,6 +37,10 @@ STATUS_TIMEOUT_S = 2.0
 _RETRY_S = 0.25
 _UNREPEATABLE = frozenset({"transfer_leader", "remove_member", "promote_member", "demote_member"})
 """The operations whose repetition could fail because the first attempt has succeeded."""
+_EVICTION_RETRIES = 8
+"""How often a request is repeated if the server closes its connection. A server that clients are
+flooding can evict a connection before HELLO shows that it is an operator's.
+"""
 _T = TypeVar("_T")
 
 
@@ -42,11 +53,17 @@ async def ask(
     and what the server itself answered with.
     """
 
+    async def once() -> object:
+        async with conversation(address, timeout_s=timeout_s, who=who) as talk:
+            return await talk.ask(operation, *arguments)
+
     async def attempt() -> object:
         try:
             with anyio.fail_after(timeout_s):
-                async with conversation(address, timeout_s=timeout_s, who=who) as talk:
-                    return await talk.ask(operation, *arguments)
+                for _ in range(0 if operation in _UNREPEATABLE else _EVICTION_RETRIES):
+                    with suppress(Dropped, Overloaded):
+                        return await once()
+                return await once()
         except TimeoutError:
             raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
 

@@ -9,6 +9,7 @@ from folkmoot.cli.operate import status
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.replica.serving.request_rate import RequestRate
+from folkmoot.core.server.incoming_links import IncomingLinks
 from tests.support.cli.runner import cli
 
 
@@ -43,6 +44,20 @@ def test_rates_are_unknown_if_a_server_does_not_report_them(server_url, busy, mo
 
     monkeypatch.setattr(RequestRate, "per_second", fail)
     assert [row[8:] for row in cli("status --sessions", url=server_url).rows] == [["", ""]] * 2
+
+
+def test_a_command_that_is_evicted_before_its_hello_tries_again(server_url, busy, monkeypatch):
+    release, evicted = IncomingLinks.release_read_slot, []
+
+    def evict_at_first(incoming, client):
+        release(incoming, client)
+        if len(evicted) < 3 and client not in evicted:
+            evicted.append(client)
+            client.link.abort("it was idle while other connections arrived")
+
+    monkeypatch.setattr(IncomingLinks, "release_read_slot", evict_at_first)
+    assert "busy" in cli("status --sessions", url=server_url).out
+    assert len(evicted) == 3
 
 
 def test_a_full_server_serves_its_operator(server_url, busy, monkeypatch):
