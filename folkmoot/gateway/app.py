@@ -95,7 +95,7 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
         if gateway.interruptions.is_stopping:
             raise draining()
         if reachability and not gateway.clients.has_sessions:
-            if not await reachability.check(gateway.clients.members):
+            if not await reachability.check():
                 detail = "no server completes a TLS handshake: check the cluster, --url and ca.crt"
                 raise Problem(503, "unavailable", detail)
         elif not gateway.clients.is_connected:

@@ -15,7 +15,6 @@ import attrs
 import folkmoot
 from folkmoot import ConnectionState
 from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
-from folkmoot.core.session.addresses import Addresses
 from folkmoot.gateway.problems import disconnected, draining, overloaded, unauthorized
 from folkmoot.gateway.quota import Quota
 from folkmoot.gateway.settings import Settings
@@ -108,7 +107,8 @@ class ClientPool:
     @property
     def members(self) -> Sequence[str]:
         """The members' addresses as the sessions last saw them. Empty if only the URL is known."""
-        learned = self._learned()
+        best = self._best_informed()
+        learned = None if best is None else best._learned()  # noqa: SLF001 - deliberately private
         return () if learned is None else learned.cluster.members
 
     async def start(self) -> None:
@@ -212,11 +212,11 @@ class ClientPool:
             tls=attrs.evolve(base.tls, token=token, token_file=""),
         )
         cluster = folkmoot.open(settings.url, config=config)
-        cluster._inherited = self._learned()  # noqa: SLF001 - deliberately not public
+        if (best := self._best_informed()) is not None:
+            cluster._inherited = best._learned()  # noqa: SLF001 - deliberately private
         return cluster
 
-    def _learned(self) -> Addresses | None:
-        """Return what the best informed session knows of the cluster's ID and members."""
+    def _best_informed(self) -> folkmoot.Cluster | None:
+        """Return the client that is most likely to know the cluster's current members."""
         clients = sorted(self._clients.values(), key=lambda one: (not one.is_closed, one.used_at))
-        best = clients[-1].cluster if clients else self._last_evicted
-        return None if best is None else best._learned()  # noqa: SLF001 - deliberately not public
+        return clients[-1].cluster if clients else self._last_evicted

@@ -2,12 +2,11 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import anyio
 
-from folkmoot.transport.address import parse_address
 from folkmoot.transport.credentials import Credentials
 
 _TIMEOUT_S = 0.8
@@ -18,21 +17,22 @@ _CACHE_S = 2.0
 class Reachability:
     """Tries a TLS handshake with every server. Callers share one recent result."""
 
-    def __init__(self, addresses: Sequence[tuple[str, int]], credentials: Credentials) -> None:
+    def __init__(
+        self, addresses: Callable[[], Iterable[tuple[str, int]]], credentials: Credentials
+    ) -> None:
         self._addresses = addresses
         self._credentials = credentials
         self._checking = asyncio.Lock()
         self._is_reachable = False
         self._expires_at = 0.0
 
-    async def check(self, members: Sequence[str] = ()) -> bool:
-        """Return whether a server of the URL or `members` shows a trusted certificate in time."""
+    async def check(self) -> bool:
+        """Return whether any server presents a trusted certificate in time."""
         async with self._checking:
             if time.monotonic() >= self._expires_at:
                 self._is_reachable = False
-                addresses = {*self._addresses, *map(parse_address, members)}
                 # Let every handshake finish: a server logs one that is cut short.
-                await asyncio.gather(*(self._connect(*one) for one in addresses))
+                await asyncio.gather(*(self._connect(*one) for one in self._addresses()))
                 self._expires_at = time.monotonic() + _CACHE_S
             return self._is_reachable
 

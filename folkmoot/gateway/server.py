@@ -86,7 +86,9 @@ def _reachability(gateway: Gateway) -> Reachability:
     addresses = [parse_address(one) for one in addresses_of(gateway.settings.url)]
     credentials = Credentials(gateway.settings.client.tls.directory, anonymous_in="any")
     gateway.certificates.append(credentials)
-    return Reachability(addresses, credentials)
+    return Reachability(
+        lambda: {*addresses, *map(parse_address, gateway.clients.members)}, credentials
+    )
 
 
 def _configure(gateway: Gateway) -> uvicorn.Config:

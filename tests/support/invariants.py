@@ -167,6 +167,7 @@ HELD_BY = {
     "Manifest": "tests/unit/core/storage/test_corruption.py",
     "MemoryFiles": "tests/unit/core/storage/test_memory.py",
     "OverlayFiles": "tests/unit/core/storage/test_examination.py",
+    "GuardedFiles": "tests/e2e/faults/test_changed_files.py",
     "NextSegment": "tests/unit/core/storage/test_writer_thread.py",
     "SnapshotFileWriter": "tests/unit/core/storage/test_compaction_crashes.py",
     "ItemsOutput": "tests/unit/core/storage/test_compaction.py",

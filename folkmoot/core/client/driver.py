@@ -173,7 +173,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self.scope_type = anyio.CancelScope
         """Once the client runs, anyio's class for asyncio or trio, which is faster to create."""
         self.is_ending = False
-        """Whether the program is exiting, so threads must start no new job (sync/grant.py)."""
+        """Whether the program is exiting, so threads must start no new job (sync/grants/)."""
         self.leaving: Leaving | None = None
         self.siblings: WeakSet[SessionDriver[Handle]] = WeakSet()
         """All clients of this blocking cluster. On shared://, mutexes may use a second client."""
