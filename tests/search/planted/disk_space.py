@@ -106,6 +106,8 @@ def refused_snapshot_stays_pinned(self: sender.SnapshotSender, now: float, **nam
     "log_retention",
     test="test_extra_log_is_retained_until_the_receiver_of_a_snapshot_has_caught_up",
 )
-def log_overtakes_every_snapshot(self: DiskBudget, *, for_snapshot: bool) -> tuple[int, int]:
+def log_overtakes_every_snapshot(
+    self: DiskBudget, *, for_snapshot: bool, is_alone: bool = False
+) -> tuple[int, int]:
     """The log is trimmed during a transfer, which restarts at the same rate."""
-    return _log_retention(self, for_snapshot=False)
+    return _log_retention(self, for_snapshot=False, is_alone=is_alone)
