@@ -28,18 +28,13 @@ from folkmoot.cli.local.processes import (
     write_layout,
 )
 from folkmoot.core.errors import OutcomeUnknown, Unavailable
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
 PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
 SLOW = "\n[storage]\ntransfer_bytes_per_s = 65536\n"
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    """One backend is enough where processes are what is tested."""
-    return "asyncio", {"use_uvloop": False}
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ import sys
 import textwrap
 import time
 from collections.abc import AsyncIterator
-from typing import Any
 
 import anyio
 import pytest
@@ -21,15 +20,10 @@ import folkmoot
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    """One backend is enough where processes are what is tested."""
-    return "asyncio", {"use_uvloop": False}
 
 
 @pytest.fixture

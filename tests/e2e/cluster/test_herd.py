@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from benchmarks.cluster.fleet_client import hold_locks
 from benchmarks.harness.herd import Herd
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
 
 CLIENTS = 400
 TIMEOUT_S = 5.0
-
-
-@pytest.fixture
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    """One backend is enough where processes are what is tested."""
-    return "asyncio", {"use_uvloop": False}
 
 
 async def test_no_client_loses_its_session_when_the_leader_is_killed() -> None:

@@ -24,14 +24,10 @@ import folkmoot
 from folkmoot.core.errors import GrantLost, OutcomeUnknown
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests import ROOT
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.servers import Servers
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"use_uvloop": False}
 
 
 @attrs.define

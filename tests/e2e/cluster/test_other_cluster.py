@@ -20,14 +20,10 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import ConnectionLost, OtherCluster
 from folkmoot.core.server import joining
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.fakes import answer
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 @pytest.fixture

@@ -25,6 +25,7 @@ from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import Unavailable
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
 
@@ -39,12 +40,6 @@ log_keep_bytes_max = {keep}
 transfer_bytes_per_s = {rate}
 """
 VALUE = "." * 1000
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    """One backend is enough where processes are what is tested."""
-    return "asyncio", {"use_uvloop": False}
 
 
 @contextlib.contextmanager

@@ -11,19 +11,13 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions.deadlock import ALL_MAX
-from folkmoot.primitives import BUILTIN_MACHINES
-from tests.support.core.scratch import Client, Log
+from tests.support.core.scratch import Client
 from tests.support.sampling import scaled
+from tests.support.state.transactions import new_log
 
 KINDS = {"a": "lock", "b": "lock", "c": "lock", "some": "semaphore", "book": "read_write_lock"}
 CONFIGS = {"some": {"permits": 3}}
-
-
-def new_log() -> Log:
-    return Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
 
 
 @attrs.define(eq=False)

@@ -8,15 +8,10 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state import work_budget
 from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.applying import commands, context
-from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_close
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX
-from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log, named
-
-
-def new_log() -> Log:
-    return Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+from tests.support.state.transactions import new_log
 
 
 @pytest.mark.parametrize("ttl", [0, 60_000])
