@@ -1,7 +1,7 @@
-"""What can be done on the page. Each action returns a sentence, and has the rights of who asks.
+"""The web console's actions. Each runs with the caller's permissions, and returns a message.
 
-An action names the very grant that the operator has seen: while the page asks whether it is meant,
-the lock may pass to another.
+An action identifies the exact grant that the operator saw, because the lock may pass to another
+holder while the console waits for confirmation.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ _JOB_OUTCOMES = {
 
 
 async def break_lock(talk: Conversation, given: Parameters) -> str:
-    """Take a lock from the holder of a token."""
+    """Break a lock, if it is still held under the given token."""
     await _do(talk, given.number("id"), "break_lock", given.number("token"))
     return "The lock was taken from its holder."
 
 
 async def evict(talk: Conversation, given: Parameters) -> str:
-    """End what is held of a semaphore or read-write lock under a token, or a candidacy."""
+    """Evict a holder of a semaphore or read-write lock, or a candidate in an election."""
     await _do(talk, given.number("id"), "evict", given.number("claim"))
     return "It was evicted."
 
@@ -63,7 +63,7 @@ async def revoke_lease(talk: Conversation, given: Parameters) -> str:
 
 
 async def transfer_leader(talk: Conversation, given: Parameters) -> str:
-    """Have a member lead the cluster, and wait until it does."""
+    """Transfer Raft leadership to a member, and wait up to `TRANSFER_TIMEOUT_S` for it to lead."""
     wanted = given.number("id")
     if not wanted:
         raise UsageError("id is 0: name a member")
@@ -79,7 +79,7 @@ async def transfer_leader(talk: Conversation, given: Parameters) -> str:
 
 
 ACTIONS = break_lock, evict, elect, revoke_job, end_session, revoke_lease, transfer_leader
-"""Each is at /do/NAME."""
+"""The console's actions. Each is served at /do/NAME, where NAME is the function's name."""
 
 
 async def _do(talk: Conversation, resource: int, command: str, *arguments: object) -> None:

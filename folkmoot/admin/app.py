@@ -49,9 +49,9 @@ if TYPE_CHECKING:
     from folkmoot.transport.link import Transport
 
 REQUESTS_MAX = 32
-"""That wait for the server at one time."""
+"""The maximum number of HTTP requests that may wait for the server at once."""
 PAGE_TIMEOUT_S = 2.0
-"""For each question of the page: longer than an election takes."""
+"""The timeout of each request that the console makes to the server. It outlasts an election."""
 _TOKEN_MAX = 256
 _STATUSES = {
     PermissionDenied: HTTPStatus.FORBIDDEN,
@@ -70,7 +70,9 @@ _DATA_PATHS = (
     "/do/discard_dead",
 )
 _METHODS = {"do": ("POST",), "data": ("GET", "HEAD", "POST")}
-"""By the first path segment. Reads accept a body because a key can be too long for a URL."""
+"""The allowed HTTP methods, by first path segment. Data reads also accept POST, because a key can
+be too long for a URL.
+"""
 _RECEIVE = "folkmoot.receive"
 
 Handler = Callable[[Message], Awaitable[Response]]
@@ -263,26 +265,30 @@ class AdminApp:
 
     def _caller(self, scope: Message) -> Caller:
         origin = origin_of(format_address(*scope["client"])) if scope.get("client") else ""
-        if not self._node.transport.identity:  # no TLS: nobody proves anything
+        if not self._node.transport.identity:  # without TLS, callers are not authenticated
             return Caller(LOCAL if self._node.config.is_embedded else "", origin)
         if identity := scope.get(IDENTITY):
             ends_at = scope.get(CERTIFICATE_ENDS_AT, math.inf)
             return Caller(identity, origin, certificate_ends_at=ends_at)
         said = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
         scheme, _, token = said.partition(" ")
-        if scheme.lower() != "bearer" or not token.strip():  # that takes no leader to know
+        # Reject a missing token here, so that the error does not depend on having a leader.
+        if scheme.lower() != "bearer" or not token.strip():
             raise PermissionDenied("show a certificate, or a token of `folkmoot token issue NAME`")
         return Caller("", origin, token.strip())
 
     def _data_caller(self, scope: Message) -> Caller:
-        """Return who reads or edits data. A visitor does not get the embedding process's rights."""
+        """Return the caller for a data request, without the embedding process's full
+        permissions.
+        """
         caller = self._caller(scope)
         return Caller("", caller.origin) if caller.identity == LOCAL else caller
 
 
 def _check_same_origin(scope: Message) -> None:
-    # A browser shows its certificate for any site's request. But no other site can add a header,
-    # unless the application around this one allows that to all.
+    # Prevent cross-site request forgery. A browser presents its client certificate whichever site
+    # makes the request. Another site cannot add our custom header unless the enclosing application
+    # allows that through CORS, and Sec-Fetch-Site covers that case.
     headers = dict(scope["headers"])
     is_foreign = headers.get(b"sec-fetch-site", b"same-origin") != b"same-origin"
     if is_foreign or b"x-folkmoot-action" not in headers:
@@ -308,7 +314,9 @@ def load_pages() -> None:
 
 @cache
 def _page(browse_data: bool) -> Response:
-    """Return the page, which may run its own script and style and nothing else."""
+    """Return the console's HTML, with a security policy that allows only its own scripts and
+    styles.
+    """
     text = files("folkmoot.admin").joinpath("page.html").read_text(encoding="utf-8")
     if browse_data:
         browser = files("folkmoot.admin").joinpath("data.html").read_text(encoding="utf-8")

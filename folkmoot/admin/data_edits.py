@@ -55,7 +55,7 @@ async def discard_dead(talk: Conversation, given: Parameters) -> str:
 
 
 EDITS = set_entry, delete_entry, retry_dead, discard_dead
-"""Each is at /do/NAME."""
+"""The browser's edits. Each is served at /do/NAME, where NAME is the function's name."""
 
 
 async def _set_command(source: Source, given: Parameters, encoding: Encoding) -> list[Any]:
@@ -79,8 +79,13 @@ async def _set_command(source: Source, given: Parameters, encoding: Encoding) ->
 
 
 def _reference(source: Source, codec: str) -> int | list[Any]:
-    """Refer to the resource so that its first value records the codec, as a client's would."""
-    # Below this level the claim is dropped, and a name alone could recreate a deleted resource.
+    """Return the target for a command: normally the resource's ID.
+
+    If the resource has no recorded codec yet, return a reference by name that records `codec`, as a
+    client's first write would.
+    """
+    # Below `CODEC_LEVEL`, the server drops the codec claim and the resource ID in it. The name
+    # alone could then recreate a deleted resource.
     level = level_of(source.talk.server.replica.multiplexer.levels, PROGRAM)
     if not codec or source.codec or not source.kind.has_codec or level < CODEC_LEVEL:
         return source.id

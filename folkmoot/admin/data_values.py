@@ -51,7 +51,7 @@ class Encoding:
     def full(self, data: bytes) -> dict[str, object]:
         """Describe a value for the editor."""
         is_truncated = len(data) > EDIT_BYTES_MAX
-        if is_truncated:  # never valid JSON, so it cannot be saved by mistake
+        if is_truncated:  # truncated text is never valid JSON, so it cannot be saved by mistake
             text = f"{data[:PREVIEW_BYTES_MAX]!r}…"
         else:
             text, _ = self._text(data, indent=2)
@@ -93,14 +93,16 @@ def _dumps(form: object, indent: int | None = None) -> str:
 
 
 async def encoding_of(source: Source, given: Parameters) -> Encoding:
-    """Return the codec that the caller chose, else the recorded one, else the evident one."""
+    """Return the codec that the caller chose, else the recorded one, else one detected from
+    data.
+    """
     where, option = f"{source.type} {source.name!r}", "the Codec menu"
     explicit = given.text("codec") if source.kind.has_codec else ""
     recorded = source.kind.fixed_codec or source.codec
     if explicit or recorded:
         codec = choose_codec(where, recorded, explicit=explicit, option=option)
         return Encoding(codec, explicit or f"{recorded} (recorded)")
-    # Always the first page, so that the choice does not depend on a search.
+    # Sample the unfiltered first page, so that the detected codec does not depend on a search.
     stored = sorted((one.data for one in (await source.page(Parameters(b""))).entries), key=len)
     samples = stored[: sum(total <= EDIT_BYTES_MAX for total in accumulate(map(len, stored)))]
     if stored and not samples:

@@ -1,4 +1,4 @@
-"""What the data browser shows. The response shapes belong to the page, and may change."""
+"""The data browser's read endpoints. Their responses are private to the console, and may change."""
 
 from __future__ import annotations
 
@@ -75,4 +75,4 @@ async def entry(talk: Conversation, given: Parameters) -> object:
 
 
 READS = entries, entry
-"""Each is at /data/NAME."""
+"""The browser's reads. Each is served at /data/NAME, where NAME is the function's name."""

@@ -1,7 +1,8 @@
 """A small HTTP/1.1 server for an ASGI application, on h11: one request for each connection.
 
-It shares the event loop with consensus, and anybody may connect. So connections, their rate, their
-time and their bytes are all bounded: a flood makes this port useless, and leaves the cluster alone.
+The server shares its event loop with consensus, and anyone may connect. It therefore limits the
+number, rate, duration and size of connections. A flood can make this port unusable, but does not
+disturb the cluster.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ Send = Callable[[Message], Awaitable[None]]
 Application = Callable[[Message, Receive, Send], Awaitable[None]]
 
 IDENTITY = "folkmoot.identity"
-"""In the scope of a request: whose certificate the other side has shown."""
+"""The key in a request's scope for the subject of the client's certificate."""
 CERTIFICATE_ENDS_AT = "folkmoot.certificate_ends_at"
 """The key in a request's scope for the expiry of the client's certificate, in Unix seconds."""
 CONNECTIONS_MAX = 64
-"""At one time; the oldest gives way."""
+"""The maximum number of open connections. At the limit, a new connection evicts the oldest."""
 ACCEPTS_PER_S = 50
 TIMEOUT_S = 10.0
-"""For all of a connection."""
+"""The time limit for a whole connection, including its handshake, request and response."""
 HEAD_BYTES_MAX = 8 << 10
 HEAD_LINES_MAX = 64
 BODY_BYTES_MAX = 1 << 20
@@ -52,13 +53,19 @@ _READ_BYTES = 1 << 10
 _HEAD_END = re.compile(rb"\n\r?\n")
 _BLANKS_MAX = 16
 _UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
-"""h11 takes seconds to refuse a header of many blanks and a control character."""
+"""Matches input that is rejected before h11 parses it. h11 takes seconds to reject a header with
+many blanks followed by a control character.
+"""
 _PAUSE_S = 0.005
-"""Between two pieces of requests, however many come at one moment."""
+"""The pause for each piece of a request that is read, which limits the load on the event loop. For
+request heads, the connections take this pause one at a time.
+"""
 _LINGER_S = 1.0
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
 _FOR_TOOLS = "/metrics", "/health/"
-"""They come by any name, and are told no name."""
+"""Paths that skip the Host check, unless the port is on loopback. Monitoring tools reach them under
+arbitrary host names, and by default they reveal no resource or client names.
+"""
 FOREIGN_HOST = (
     "without TLS this port answers to its address only: use that, or localhost, or add the host "
     "name to admin.allowed_hosts"
@@ -68,18 +75,20 @@ _GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttrib
 
 @attrs.frozen
 class Response:
-    """A whole answer."""
+    """A complete HTTP response."""
 
     text: str
     status: int = HTTPStatus.OK
     content_type: str = "text/plain; charset=utf-8"
     allowed: str = ""
-    """What a browser may do beyond showing it: directives of a Content-Security-Policy."""
+    """Content-Security-Policy directives that relax the default policy, which forbids
+    everything.
+    """
     methods: str = ""
-    """Those that the path takes, where another was used."""
+    """The value of the Allow header, for a 405 response."""
 
     async def send(self, send: Send) -> None:
-        """Give it to an ASGI server."""
+        """Send this response through an ASGI `send` callable."""
         body = self.text.removesuffix("\n").encode() + b"\n"
         headers = [
             (b"content-type", self.content_type.encode()),
@@ -148,7 +157,7 @@ class HttpServer:
         self._connections: dict[anyio.CancelScope, None] = {}
         self._turn = anyio.Lock()
         self._is_for_this_machine = False
-        """Nothing protects it but that it listens on loopback."""
+        """Whether the port is plain HTTP on loopback, and so protected only by being local."""
 
     async def run(self, *, task_status: TaskStatus[str]) -> None:
         """Serve until cancelled. Start it with `url = await task_group.start(server.run)`.
@@ -180,7 +189,7 @@ class HttpServer:
         shelter_task()
         raw = listener.extra_attributes[SocketAttribute.raw_socket]()
         while True:
-            with suppress(*_GONE):  # no descriptor is left, or the other side has gone already
+            with suppress(*_GONE):  # out of file descriptors, or the client has already left
                 tasks.start_soon(self._serve, await accept_stream(raw))
             await anyio.sleep(1 / ACCEPTS_PER_S)
 
@@ -204,7 +213,7 @@ class HttpServer:
     async def _converse(self, socket: SocketStream) -> None:
         raw = socket.extra_attributes[SocketAttribute.raw_socket]()
         if is_one_of_the_last(raw.fileno()):
-            return  # those are for the log's files
+            return  # the last file descriptors are reserved for the Raft log
         scope: Message = {"client": raw.getpeername()[:2], "scheme": "http"}
         stream: ByteStream = socket
         if self._credentials is not None:
@@ -234,7 +243,7 @@ class HttpServer:
 
 
 class _Exchange:
-    """One request and its response, between h11's events and ASGI's messages."""
+    """Translates one request and its response between h11 events and ASGI messages."""
 
     def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
@@ -282,7 +291,9 @@ class _Exchange:
         return {"type": "http.request", "body": body, "more_body": self._unread_bytes > 0}
 
     async def discard_body(self) -> None:
-        """Closing with unread data resets the connection, which can lose the response."""
+        """Drain the request body: closing with unread data causes a reset that can lose the
+        response.
+        """
         with anyio.move_on_after(_LINGER_S):
             while 0 < self._unread_bytes <= BODY_BYTES_MAX:
                 await self.receive()

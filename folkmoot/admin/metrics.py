@@ -1,7 +1,8 @@
-"""A server's metrics in Prometheus' format. Names are a promise: add some, and change none.
+"""A server's metrics in the Prometheus format. Metric names are public: never change one.
 
-They are made when they are asked for, from what the server counts anyway. No label has the name of
-a resource or a client, except for `admin.metrics_queues`, so their number does not grow with use.
+Metrics are computed at each scrape, from counters that the server keeps anyway. No label contains a
+resource or client name, except for the queues in `admin.metrics_queues`, so the number of series
+does not grow with use.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from folkmoot.core.state.resources.queue_census import COUNTS
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _BOUNDS_STEP = 3
-"""Each third of the server's classes is a bucket: about twice the one before."""
+"""Every third bound of the server's histograms is exported, so each is about twice the last."""
 
 
 class Plain(NamedTuple):
@@ -32,7 +33,9 @@ class Plain(NamedTuple):
 
     name: str
     source: str
-    """Its keys in the server's answer, with dots between them. What ends in _ms is converted."""
+    """The value's dotted path in the server's report. Keys ending in _ms are converted to
+    seconds.
+    """
     meaning: str
 
 
@@ -116,7 +119,7 @@ PLAIN = (
 
 
 def families(found: Mapping[str, Any]) -> Iterator[Metric]:
-    """Yield all metrics, from the server's answer. What is unknown has no value."""
+    """Yield all metrics from the server's report. A metric whose value is unknown has no sample."""
     labels = ["version", "cluster_name", "member"]
     info = GaugeMetricFamily(
         "folkmoot_info", "Always 1; labels identify the server.", labels=labels
@@ -224,7 +227,8 @@ def _add_figures(
     for state in COUNTS:
         counts.add_metric([*labels, state], figures[state])
     for state in "ready", "running":
-        if figures[f"{state}_age"] is not None or not figures[state]:  # else it is unknown
+        # Omit the sample if there are jobs but their age is unknown.
+        if figures[f"{state}_age"] is not None or not figures[state]:
             ages.add_metric([*labels, state], figures[f"{state}_age"] or 0)
 
 

@@ -1,6 +1,7 @@
-"""What the page shows: a function for each view, which asks with the rights of who looks.
+"""The web console's views. Each function queries the server with the viewer's permissions.
 
-No key, value or message of a resource is among it. The shapes are the page's own, and may change.
+The views never include a resource's keys, values or messages. Their response formats are private to
+the console, and may change.
 """
 
 from __future__ import annotations
@@ -50,16 +51,15 @@ from folkmoot.views.request_rates import RequestRates
 RESOURCES_MAX = 50
 SEARCHED_PAGES_MAX = 5
 """A search within names reads this many pages of the directory, at every refresh."""
-"""In one listing."""
 PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
-"""Holders of one resource that are named; as many who wait."""
+"""How many holders, and how many waiters, are named on a resource's own page and in a listing."""
 LEASES_MAX = 50
 LOSSES_MAX = 5
 BUSIEST_MAX = 5
 FACTS_MAX = 16
 MEMBER_TIMEOUT_S = 0.7
 FRESH_S = 0.5
-"""So long the other members' answers serve all who look."""
+"""How long the members' status responses are cached and shared between viewers."""
 _IDLE = [0.0, 0.0, 0.0]
 _NO_FACTS = frozenset({"time", "value", "low", "high"})
 _WAITED_FOR = frozenset({"latch", "barrier", "double_barrier", "counter"})
@@ -76,7 +76,7 @@ class Parameters:
             self._given |= _body_fields(body)
 
     def text(self, name: str) -> str:
-        """Return one of them; empty where it is missing."""
+        """Return a parameter, or an empty string if it is missing."""
         return self._given.get(name, "")
 
     def number(self, name: str, default: str = "") -> int:
@@ -97,11 +97,13 @@ def _body_fields(body: bytes) -> dict[str, str]:
 
 
 _BY_RIGHTS = ("differing", "storage", *UNNAMED)
-"""What else of a server's own answer goes by the rights of who asks (`AccessControl.censored`)."""
+"""Status fields that depend on the viewer's permissions (see `AccessControl.censored`), so their
+cached values must not be shown to another viewer.
+"""
 
 
 class Members:
-    """Asks all members how they are, so that each server's page shows the whole cluster."""
+    """Collects all members' status, so that any server's console can show the whole cluster."""
 
     def __init__(self) -> None:
         self._answers: dict[str, Answer] = {}
@@ -110,18 +112,20 @@ class Members:
         self._asking = anyio.Lock()
 
     async def look(self, talk: Conversation) -> dict[str, object]:
-        """Return the cluster at a glance."""
-        own = await talk.ask("history")  # first: who is refused makes no other server work
+        """Return the cluster overview: members, problems, limits and recent write rates."""
+        # Query this server first, so that an unauthorized viewer causes no work on the others.
+        own = await talk.ask("history")
         async with self._asking:
             if anyio.current_time() > self._asked_at + FRESH_S:
-                # All of about one moment, or the older ones would seem to lag.
+                # Refresh all statuses together, or members with older ones would seem to lag.
                 self._answers = {**await _ask_others(talk.server, own), "": own}
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
-        # These depend on the rights of who looks.
+        # These counts depend on the viewer's permissions, so they replace the cached ones.
         seen = {key: own[key] for key in ("sessions", "leases", "resources", "broken")}
         if not own["limits"]:  # only administrators may see what the other members have reported
             seen["limits"] = []
-        if isinstance(kept := self._answers[""], Mapping):  # as it was told to who looked before
+        # This server's cached status was filtered for an earlier viewer's permissions.
+        if isinstance(kept := self._answers[""], Mapping):
             self._answers[""] = {**kept, **{key: own[key] for key in _BY_RIGHTS}}
         answers = [
             (address, {**one, **seen} if isinstance(one, Mapping) else one)
@@ -140,7 +144,9 @@ class Members:
         }
 
     def _remember(self, members: list[int], now: float) -> None:
-        """Keep what each has told of its writes: the chart outlives a leader that dies."""
+        """Store each member's write statistics, so that the chart keeps those of a failed
+        leader.
+        """
         passed = int(now // SLOT_S - max(self._asked_at, now - SLOTS * SLOT_S) // SLOT_S)
         told = {
             one["node_id"]: one["history"]
@@ -188,7 +194,7 @@ def _member(member: MemberView) -> dict[str, object]:
 
 
 def _history(histories: list[list[list[float]]]) -> list[list[float]]:
-    """Return for each slot all writes a second, and the times of the server that had most."""
+    """Return the total writes per second in each time slot, with the busiest server's latencies."""
     found = []
     for slots in zip_longest(*histories, fillvalue=_IDLE):
         _, median_ms, slowest_ms = max(slots)
@@ -197,7 +203,7 @@ def _history(histories: list[list[list[float]]]) -> list[list[float]]:
 
 
 async def overview(talk: Conversation, given: Parameters) -> object:
-    """List the first resources, and the last losses: a lock that was lost may be in no list."""
+    """List a page of resources, and the latest lost grants, whose locks may no longer be listed."""
     found = await resources(talk, given)
     lately = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.recently_lost))
     names = [name for name in lately if talk.may("read", name)][:LOSSES_MAX]
@@ -235,7 +241,7 @@ async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[A
 
 
 async def resource(talk: Conversation, given: Parameters) -> object:
-    """Tell all about one name, also if nothing has it any more."""
+    """Return the details and recent events for a name, even if its resource no longer exists."""
     name = given.text("name")
     told = explanation(name, await talk.ask("explain", name))
     row = await talk.read(DIRECTORY, "find", name)
@@ -266,7 +272,7 @@ async def sessions(talk: Conversation, given: Parameters) -> object:
 
 
 async def session(talk: Conversation, given: Parameters) -> object:
-    """Tell all about one session; None if it has ended."""
+    """Return the details of one session, or None if it has ended."""
     wanted = given.number("id")
     rows = await talk.ask("owners", wanted - 1, "", 1)
     if not rows or rows[0]["session_id"] != wanted:
@@ -306,11 +312,14 @@ async def lease(talk: Conversation, given: Parameters) -> object:
 
 
 VIEWS = overview, resources, resource, sessions, session, leases, lease
-"""Each is at /page/NAME."""
+"""The console's views. Each is served at /page/NAME, where NAME is the function's name."""
 
 
 async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str, Any]:
-    """Ask one resource about itself. One at a time, so that the server works in between."""
+    """Describe the resource in a directory row, naming up to `most` holders and waiters each.
+
+    Callers query one resource at a time, so that the server can do other work in between.
+    """
     name, number, kind, _, _, opened, *broken = row
     found = {
         "name": name,
@@ -326,7 +335,7 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
             answer = await talk.read(number, "describe")
     except LimitExceeded:
         found["trouble"] = "not asked: your quota of operations is used up"
-    except CommandError:  # a machine's own words may have a value in them
+    except CommandError:  # hide the error's text, which may contain a stored value
         found["trouble"] = found["trouble"] or "its `describe` fails: `folkmoot inspect` says how"
     if not isinstance(answer, dict):
         return found
@@ -354,7 +363,7 @@ def _topic(answer: dict[str, Any], most: int) -> dict[str, object]:
 
 
 def _note_owners(talk: Conversation, parties: list[dict[str, Any]]) -> None:
-    """Mark the parties that are leases, or that have ended."""
+    """Mark the holders and waiters that are leases, or whose sessions have ended."""
     table = talk.server.replica.multiplexer.sessions
     for party in parties:
         if left := table.leaving.get(party["session"]):
@@ -392,7 +401,7 @@ async def _jobs(talk: Conversation, queue: int) -> dict[str, object]:
 
 
 def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[str, object]:
-    """Say who holds and who waits. Only the answers of built-in machines are understood."""
+    """Extract the holders and waiters from a `describe` result. Custom types yield nothing."""
     first = {
         key: one[:most] if isinstance(one, list) and key != "leader" else one
         for key, one in answer.items()
@@ -410,7 +419,7 @@ def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[
             if kind == "semaphore"
             else {},
         }
-    if kind in _WAITED_FOR:  # a counter says for how long, the others since when
+    if kind in _WAITED_FOR:  # a counter reports each wait's duration; the others, its start time
         waiters = [
             {
                 "session": session,

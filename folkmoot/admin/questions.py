@@ -1,7 +1,7 @@
-"""Questions to the server of this process, on behalf of somebody who has come over HTTP.
+"""Sends requests to this process's server on behalf of an HTTP caller.
 
-They take the way of a client's frames. So tokens, rules, the audit trail and the wait for the
-newest rules after a start are those of the clients' port, and exist only once.
+The requests are ordinary client frames on an in-memory connection. They thus share the client
+port's code for tokens, access rules and auditing, and for awaiting the latest rules after a start.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.frame import FrameReader, encode_frame
 
 TIMEOUT_S = 0.8
-"""Kubernetes gives a probe one second, and should be told the reason."""
+"""Shorter than a Kubernetes probe's timeout of one second, so that the probe receives the error."""
 _FRAME_BYTES_MAX = 1 << 32
-"""Whatever the server sends: to raise in `_Link.send` would stop it."""
+"""Large enough for any frame, because an exception in `_Link.send` would stop the server."""
 _SESSION_MS = 10_000
 _RESEND_S = 0.05
 _NO_ANSWER = "this server has no leader, or has not caught up with it"
@@ -54,17 +54,20 @@ class _Finishing(Exception):
 
 @attrs.frozen
 class Caller:
-    """Who asks."""
+    """The identity, network origin and credentials of an HTTP caller."""
 
     identity: str
     origin: str = ""
     token: str | None = attrs.field(default=None, repr=False)
-    """What has to prove its identity; None: nothing has to."""
+    """The access token to authenticate with, or None if the caller needs no token."""
     certificate_ends_at: float = math.inf
 
 
 class Conversation:
-    """One caller's connection. Each method raises what the server answers with, or Unavailable."""
+    """An in-memory client connection for one HTTP caller.
+
+    A request raises the error that the server returns, or `Unavailable` if it times out.
+    """
 
     def __init__(self, server: Server, caller: Caller, timeout_s: float = TIMEOUT_S) -> None:
         self.server, self._timeout_s, self._link = server, timeout_s, _Link()
@@ -85,15 +88,17 @@ class Conversation:
 
     @property
     def identity(self) -> str:
-        """Who the caller is; with a token, from the first answer on."""
+        """The caller's identity. With a token, it is known only after the first response."""
         return self._connection.identity
 
     def may(self, action: str, name: str = EVERYTHING) -> bool:
-        """Say whether something is worth offering or asking. The server still decides."""
+        """Return whether the rules allow an action. This is a hint: the server checks each
+        request.
+        """
         return self.server.replica.access_control.policy.allows(self.identity, action, name)
 
     async def ask(self, operation: str, *arguments: object) -> Any:
-        """Return the answer to an operator's question."""
+        """Send an administrative request, and return its result."""
         _, code, result = await self._exchange(encode(FrameType.ADMIN, 1, operation, [*arguments]))
         if code is not None:
             raise from_wire(code, str(result))
@@ -102,13 +107,16 @@ class Conversation:
     async def read(
         self, resource: int, name: str, *arguments: object, consistency: str = "sequential"
     ) -> Any:
-        """Return the answer to a query. By default that needs no leader, and may be old."""
+        """Run a query. With the default consistency it needs no leader, but may return stale
+        data.
+        """
         frame = encode(FrameType.READ, 1, consistency, 0, 0, [[resource, name, [*arguments]]])
         return _value(await self._exchange(frame))
 
     async def command(self, resource: int | list[Any], name: str, *arguments: object) -> Any:
-        """Do a command, in a session of its own. Raises OutcomeUnknown if no answer comes."""
-        await self.read(DIRECTORY, "count", consistency="linearizable")  # now it has an identity
+        """Run a command in a temporary session. Raises OutcomeUnknown if no response arrives."""
+        # This read authenticates the connection, whose identity goes into the session's name.
+        await self.read(DIRECTORY, "count", consistency="linearizable")
         who = f"{self._connection.identity or 'the console'}{OPERATOR_SUFFIX}"
         opening = encode(FrameType.OPEN_SESSION, token_bytes(SECRET_BYTES), _SESSION_MS, who)
         session, *_ = await self._exchange(opening)
@@ -117,10 +125,11 @@ class Conversation:
             answer = await self._submit(encode_frame(FrameType.COMMANDS, body))
         except Unavailable as error:
             raise OutcomeUnknown(f"{error}: check whether it was applied") from None
-        with suppress(FolkmootError):  # else it expires
+        with suppress(FolkmootError):  # if closing fails, the session expires by itself
             await self._exchange(encode(FrameType.CLOSE_SESSION, session), FrameType.SESSION_ENDED)
         result = _value(answer)
-        return result if isinstance(resource, int) else result[1]  # by name, the ID comes first
+        # A command that addresses its resource by name returns [resource ID, result].
+        return result if isinstance(resource, int) else result[1]
 
     def audit(self, operation: str, name: str, outcome: str) -> None:
         """Record that the caller edited a resource."""
@@ -158,7 +167,7 @@ def _value(results: list[Any]) -> Any:
 
 
 class _Link:
-    """A `ClientLink` that keeps the first answer to each question."""
+    """An in-memory `ClientLink` that stores the first response to each request."""
 
     frame_bytes_max = _FRAME_BYTES_MAX
     is_full = False
@@ -186,7 +195,7 @@ class _Link:
                 self.ended.set()
 
     def pause_reading(self) -> None:
-        pass  # there is nothing behind the one question
+        pass  # only one request is in flight, so there is nothing to pause
 
     def resume_reading(self) -> None:
         pass

@@ -1,4 +1,4 @@
-"""What a history consists of, once it is read: the calls of each resource.
+"""The data types of a loaded history: resources, their calls, and the calling sessions.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -24,17 +24,19 @@ class _Unknown(enum.Enum):
 
 
 UNKNOWN: Any = _Unknown.UNKNOWN
-"""An answer that never came, or a part of a state that nobody has seen."""
+"""Placeholder for a result that never arrived, or for state that no client has observed."""
 NEVER = math.inf
 DELETED = "delete the resource"
 FENCED = "write fenced by"
-"""Names for calls that went elsewhere, and are listed with the resource that they are about."""
+"""`DELETED` and `FENCED` name synthetic calls. The real command went to the directory or to another
+resource, and is copied to the resource that it deleted or used as its fence.
+"""
 SHOWN_MAX = 120
 
 
 @attrs.frozen(repr=False)
 class Digest:
-    """Stands for a long value."""
+    """The hash that the recorder stores in place of a long value."""
 
     text: str
 
@@ -44,15 +46,15 @@ class Digest:
 
 @attrs.define(eq=False)
 class Session:
-    """What the history says of a session, or of a lease."""
+    """The facts that the history records about a session or lease."""
 
     id: int = 0
     alive_at: float = 0
-    """When it sent the last command that succeeded. It may have ended at any time since."""
+    """When the last successful command was sent. The session may have ended at any later time."""
     took_over_at: float = NEVER
     """The log index at which it first took over the grants of another session."""
     is_lease: bool = False
-    """A lease can repeat a request, from any client, and is then told of the same grant again."""
+    """Whether this is a lease. Any client can repeat a lease's request, and get the same grant."""
 
 
 @attrs.define(eq=False)
@@ -64,26 +66,26 @@ class Call:
     args: tuple[Any, ...]
     began: float
     ended: float = NEVER
-    """NEVER where the outcome is unknown."""
+    """When the response arrived, or `NEVER` if the outcome is unknown."""
     output: Any = UNKNOWN
     """The answer, or the data of the error."""
     error: str = ""
-    """The code with which it was refused."""
+    """The error code if the call was refused, else an empty string."""
     index: int = 0
-    """Its place in the log, according to the cluster."""
+    """The call's log index, as reported by the cluster."""
     is_read: bool = False
     session: Session = attrs.field(factory=Session)
     """The session that sent it, or the lease that it acts for."""
     step: int = 0
-    """Its place in a transaction, from 1; 0 outside of one."""
+    """The call's position in its transaction, counted from 1. It is 0 outside a transaction."""
     is_on_draft: bool = False
     """Whether an earlier command of its transaction went to the same resource."""
     event: Call | None = None
-    """If it had to wait: the same call, with the event that ended the wait as its answer."""
+    """For a call that waited: a copy of the call, whose result is the event that ended the wait."""
     is_provisional: bool = False
     """Whether its grant needed a confirmation that is not recorded, and so may end at any time."""
     place: str = ""
-    """File and line."""
+    """The file name and line number at which the call was recorded."""
 
     @property
     def is_answered(self) -> bool:
@@ -92,7 +94,7 @@ class Call:
 
     @property
     def end_of_wait(self) -> Call | None:
-        """The event that it waited for, or itself if it got its answer at once."""
+        """The event that ended the wait, this call if it got its result at once, or else None."""
         return self.event or (self if self.is_answered and self.output is not None else None)
 
     @property
@@ -111,17 +113,19 @@ class Call:
 
 @attrs.define(eq=False)
 class Resource:
-    """All that was done under one name."""
+    """The recorded calls on one resource, which is identified by its type and name."""
 
     type_name: str
     name: str
     calls: list[Call] = attrs.field(factory=list)
     configs: list[dict[str, Any]] = attrs.field(factory=list)
-    """What clients have opened it with. That of an older resource may not be among them."""
+    """The settings with which clients opened the resource. A resource that predates the recording
+    may have been created with different ones.
+    """
     is_new: bool = True
     """Whether it was made during the recording. If not, its first state is unknown."""
     pages: list[Call] = attrs.field(factory=list)
-    """Sequential reads of a topic. They may be stale, so they have no place among the calls."""
+    """Sequential reads of a topic. They may be stale, so they are checked apart from `calls`."""
 
     def settings(self, name: str, default: int) -> set[int]:
         """Return the values that clients have given a setting."""
@@ -133,7 +137,7 @@ class Resource:
 
 
 def shown(value: Any) -> str:
-    """Write a value for people: decoded where the default codec has made it, and not too long."""
+    """Format a value for display. Bytes are decoded if possible, and long text is truncated."""
     if type(value) is tuple:
         text = f"[{', '.join(map(shown, value[:SHOWN_MAX]))}]"
     elif type(value) is dict:

@@ -19,7 +19,7 @@ from folkmoot.history.reading import MALFORMED, History
 from folkmoot.history.search import Operation, Result, Verdict, search
 
 FINDINGS_MAX = 10
-"""Of each verdict: one bug often shows in many keys."""
+"""Maximum number of findings reported per verdict, because one bug often affects many keys."""
 SECONDS = 60.0
 
 
@@ -137,7 +137,7 @@ def check(
 
 
 def _log_going_back(cluster: str, resources: list[Resource]) -> list[Finding]:
-    """Find two calls, on any resources, that have one order in time and the other in the log."""
+    """Find two calls, on any resources, whose log order contradicts their order in real time."""
     calls = [call for one in resources for call in one.calls if call.is_answered and not call.error]
     calls.sort(key=attrgetter("index", "is_read", "began"))
     last_begun: Iterator[Call] = accumulate(

@@ -1,4 +1,4 @@
-"""Draws the calls around the place where a history has no order: one page, without scripts."""
+"""Draws the calls around each linearizability violation, as one HTML page without scripts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads what recorders have written, and sorts the calls by resource."""
+"""Loads recorded history files, and groups their calls by resource."""
 
 from __future__ import annotations
 
@@ -17,11 +17,13 @@ from folkmoot.history.recorder import FORMAT
 
 Line = dict[str, Any]
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
-"""What data of the wrong shape raises, here and in the models."""
+"""The exceptions that malformed history data can raise, here and in the models."""
 _REQUEST_AT = dict.fromkeys(
     ("acquire", "enqueue", "campaign", "fire", "take", "wait", "wait_for", "enter", "leave"), 0
 ) | {"consume": 1, "resume": 1}
-"""For each command that may wait: which argument is the number that its event will name."""
+"""For each command that may wait, the position of the request number among its arguments. The event
+that ends the wait carries the same number.
+"""
 
 
 @attrs.define
@@ -30,7 +32,9 @@ class _Cluster:
     by_id: dict[int, Resource] = attrs.field(factory=dict)
     sessions: dict[int, Session] = attrs.field(factory=dict)
     leases: dict[int, Session] = attrs.field(factory=dict)
-    """Unlike sessions, they may be older than the recording."""
+    """The leases by number. They are separate from `sessions`, as they may predate the
+    recording.
+    """
     fenced: list[tuple[Call, int, int]] = attrs.field(factory=list)
     """Commands, each with the resource id and the token of its fence."""
 
@@ -40,7 +44,9 @@ class _Cluster:
         return self.resources[type_name, name]
 
     def finish(self) -> list[Resource]:
-        """List with each resource what was done about it elsewhere."""
+        """Add deletions and fenced commands to the resources that they refer to, and return the
+        resources that have calls.
+        """
         directory = self.resource("", "")
         for call in directory.effective("take_over"):
             call.session.took_over_at = min(call.session.took_over_at, call.index)
@@ -50,7 +56,7 @@ class _Cluster:
                 resource.calls.append(attrs.evolve(call, name=DELETED, args=()))
         for call, resource_id, token in self.fenced:
             if call.is_answered and not call.error and (resource := self.by_id.get(resource_id)):
-                index = call.index - call.step  # a transaction's fences are judged before it
+                index = call.index - call.step  # fences are checked before the transaction runs
                 fenced = attrs.evolve(call, name=FENCED, args=(token,), index=index, step=0)
                 resource.calls.append(fenced)
         self._mark_provisional()
@@ -87,12 +93,13 @@ class _Cluster:
                 call.is_provisional = (resource, call.output) not in confirmed
 
     def _mark_new(self) -> None:
-        # Sessions and resources alike have the index of the entry that made them as their id.
+        # The ID of a session or resource is the log index of the entry that created it.
         beginning = min(self.sessions, default=NEVER)
         first_ids = {self.by_id[number]: number for number in sorted(self.by_id, reverse=True)}
         for resource in self.resources.values():
             made_at = first_ids.get(resource, 0)
-            # An older one may have been seen, become empty, and been made anew under another id.
+            # A recent ID does not prove that the name is new. Clients may have seen an older
+            # resource, which then became empty and was recreated under this ID.
             calls = (*resource.calls, *resource.pages)
             earlier = (call for call in calls if call.is_answered and call.index < made_at)
             resource.is_new = made_at > beginning and not any(
@@ -100,7 +107,10 @@ class _Cluster:
             )
 
     def _move_reads_out_of_transactions(self) -> None:
-        """A read whose index lies inside of a transaction must have seen all of it."""
+        """Move each read whose index is inside a transaction to the transaction's last index.
+
+        Transactions are atomic, so such a read must have seen all of the transaction's commands.
+        """
         calls = [call for resource in self.resources.values() for call in resource.calls]
         goes_on = {call.index - 1 for call in calls if call.step > 1 and not call.error}
         for call in calls:
@@ -122,9 +132,9 @@ class _Client:
     unanswered: dict[int, tuple[Call, Resource]] = attrs.field(factory=dict)
     requests: dict[tuple[Resource, int], Call] = attrs.field(factory=dict)
     lease_requests: dict[tuple[Resource, int], list[Call]] = attrs.field(factory=dict)
-    """A lease uses one request number for many calls."""
+    """Like `requests`, but for leases, which use one request number for many calls."""
     transactions: dict[Resource, int] = attrs.field(factory=dict)
-    """The last one that had a command for each resource."""
+    """For each resource, the client's latest transaction that included a command for it."""
 
 
 @attrs.frozen
@@ -303,7 +313,8 @@ def _answer(client: _Client, line: Line, ended: int) -> None:
     if "error" not in line:
         call.session.alive_at = max(call.session.alive_at, call.began)
     elif call.step and (call.is_on_draft or resource.type_name != "counter"):
-        call.error = "not_done"  # its own error may speak of a draft, which never became the state
+        # The real error may describe tentative state that the failed transaction discarded.
+        call.error = "not_done"
     else:
         call.error = str(line["error"])
 
@@ -320,12 +331,15 @@ def _event(client: _Client, line: Line, ended: int) -> None:
     request, *answer = _frozen(line["output"])
     key, index = (_resource(client, line), request), int(line["index"])
     if call := client.requests.get(key) or _waiting(client.lease_requests.get(key, []), index):
-        call.is_provisional = len(answer) > 2  # only a grant has a further field
+        call.is_provisional = len(answer) > 2  # only a provisional grant has an extra field
         call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer[:2]))
 
 
 def _waiting(calls: list[Call], index: int) -> Call | None:
-    """Return the call of a lease that an event answers. None: it is for another client's call."""
+    """Return the lease's call that the event at `index` completes.
+
+    Returns None if this client has no such call, which means that the event is for another client.
+    """
     for call in reversed(calls):
         if call.is_answered and not call.error and call.index <= index:
             match call.name, call.event, call.output:
@@ -336,7 +350,7 @@ def _waiting(calls: list[Call], index: int) -> Call | None:
 
 
 def _cut(resource: Resource, end: float) -> None:
-    """Forget what was learned after `end`: unrecorded calls may have had a part in it."""
+    """Discard the results received from time `end` on: unrecorded calls may have affected them."""
     resource.pages = [page for page in resource.pages if page.ended < end]
     resource.calls = [call for call in resource.calls if call.began < end]
     for call in resource.calls:

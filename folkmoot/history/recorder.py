@@ -1,7 +1,8 @@
-"""Appends what a client sends, and what it is told, to the file that FOLKMOOT_HISTORY names.
+"""Appends a client's calls and their results to the file named by FOLKMOOT_HISTORY.
 
-Each turn of the client is one write, made before its frames leave. So a process that is killed has
-recorded every command that a server may have seen, and several processes can share a file.
+Each iteration of the client's loop is recorded in a single write, before its frames are sent. A
+killed process has therefore recorded every command that a server may have seen, and several
+processes can share a file.
 """
 
 from __future__ import annotations
@@ -37,12 +38,12 @@ logger = loggers.client
 FORMAT = 1
 FILE_BYTES_MAX = 1 << 30
 VALUE_BYTES_MAX = 48
-"""Of a longer value only a digest is recorded: the models only ask whether two are equal."""
+"""Longer values are recorded as a digest, because the models only compare values for equality."""
 _ENDS_OF_WAITS = frozenset({"grant", "done"})
 _DIRECTORY_CALLS = frozenset({"find", "delete", "take_over"})
-"""What the models need of the directory. Its other calls may carry secrets."""
+"""The calls on the resource directory that the models need. Its other calls may carry secrets."""
 _FIRST_ARGUMENT_ONLY = frozenset({"take_over", "nack"})
-"""Behind it are a secret, or the text of an exception."""
+"""Commands whose later arguments are not recorded: they hold a secret or an exception's text."""
 
 
 def _as_json(value: bytes) -> dict[str, str]:
@@ -57,7 +58,9 @@ _encode = json.JSONEncoder(
 
 
 class FileRecorder:
-    """The recorder of one client. If it cannot write, it says so and stops; the client goes on."""
+    """Records one client's calls. A write error is logged and ends recording, but not the
+    client.
+    """
 
     def __init__(self, path: str, core: SessionClient, name: str, run_id: bytes) -> None:
         """Raises ConfigError if the file cannot be opened."""
@@ -82,7 +85,7 @@ class FileRecorder:
         return time.monotonic_ns()
 
     def record(self, effects: SessionEffects) -> None:
-        """Write down a turn of the client, before its effects are carried out."""
+        """Record one iteration of the client's loop. Call this before carrying out its effects."""
         if self._file.closed:
             return
         now, core = self.now(), self._core
@@ -112,7 +115,7 @@ class FileRecorder:
             self._flush()
 
     def close(self) -> None:
-        """Record no more."""
+        """Stop recording, and close the file."""
         self._file.close()
 
     def _introduce(self, now: int) -> None:
@@ -134,7 +137,8 @@ class FileRecorder:
             fields = {"id": command.number, "index": command.index, "output": command.value}
             if command.by_name and command.target.id:
                 fields["resource_id"] = command.target.id
-            if command.claim and command.claim.follows:  # it may have been converted and resent
+            # The client may have changed the command's arguments and resent it.
+            if command.claim and command.claim.follows:
                 sent = self._input(command, command.body[command.head_bytes :])
                 fields["sent"] = sent and sent["input"][1:]
             if (error := command.error) is not None:
@@ -169,7 +173,9 @@ class FileRecorder:
         return fields
 
     def _is_modelled(self, target: Target) -> bool:
-        """Tell whether its arguments and answers are needed. Those of users' machines are not."""
+        """Return whether the models need the target's arguments and results (not for custom
+        types).
+        """
         return target.type_name in MODELS or target is self._core.targets.directory
 
     def _where(self, target: Target) -> dict[str, Any]:
@@ -214,5 +220,5 @@ def _scope(fields: list[Any]) -> dict[str, Any]:
 
 
 def _clock_name() -> str:
-    """Name the monotonic clock: it starts anew with each boot; containers share their host's."""
+    """Return an ID for the monotonic clock, which is per boot and shared by a host's containers."""
     return boot_name() or socket.gethostname()

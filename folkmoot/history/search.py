@@ -2,16 +2,16 @@
 
 Pure: no I/O, no clock, no randomness.
 
-It is the search of Wing and Gong with Lowe's memo of (operations taken, state). Three things keep
-it fast, and none of them changes a verdict:
+This is Wing and Gong's search, with Lowe's memoization of (operations applied, state). Three
+optimizations keep it fast, and none of them changes a verdict:
 
-- It tries the order of the log first, and the fewest deviations from it next. A correct history
-  then takes one step for each operation, however many were concurrent.
-- An operation whose outcome is unknown is OPTIONAL: it may take effect at any time after its call,
-  or never. Of two ways to the same place, the one that has used fewer of them can do all that the
-  other can. Of equal optional operations only the earliest is tried. A run of them from one session
-  counts as one deviation, because that is what a killed client leaves.
-- A read that fits is taken at once: waiting cannot help anything else.
+* The search tries the log order first, and then the orders that deviate least from it. A correct
+  history thus takes one step per operation, however many were concurrent.
+* An operation with an unknown outcome is *optional*: it may take effect at any time after its call,
+  or never. A path is pruned if another path reached the same point with a subset of its optional
+  operations. Among equal optional operations, only the earliest is tried. A series of them from one
+  session counts as one deviation, because a killed client leaves such a series.
+* A read that matches the state is applied at once, since delaying it cannot help other operations.
 """
 
 from __future__ import annotations
@@ -29,21 +29,23 @@ import attrs
 from folkmoot.history.calls import NEVER, Call, Session
 
 Rule = Callable[..., Iterable[Any]]
-"""(state, *args) -> the states that may follow; none if that cannot have happened in this state."""
+"""A model's transition function: `rule(state, *args)` yields each possible next state, or nothing
+if the operation is impossible in `state`.
+"""
 BYTES_MAX = 1 << 30
 NODE_BYTES = 600
-"""What the search needs for a node, beside its state."""
+"""The estimated memory of one search node, excluding its state."""
 
 
 @attrs.define(eq=False)
 class Operation:
-    """A step of a model, which happened at one moment while its call was under way."""
+    """One step of a model, which takes effect atomically between its call's start and end."""
 
     call: Call
     rule: Rule
     args: tuple[Hashable, ...] = ()
     rank: int = 0
-    """A guess at its order among the operations of one log entry."""
+    """Among operations with the same log position, the search tries lower ranks first."""
 
     @property
     def position(self) -> tuple[int, bool]:
@@ -69,23 +71,23 @@ class Result:
     state: Any
     """The state at the end of that order."""
     stuck: Operation | None = None
-    """What had to come next, and could not."""
+    """The operation that had to come next, but that the search could not add to the order."""
     overtaken: Operation | None = None
-    """What had returned before `stuck` was called, and yet comes later in the log."""
+    """An operation that returned before `stuck` was called, but comes later in the log."""
 
 
 class _Node(NamedTuple):
-    """An order of some operations."""
+    """A search node: an ordering of some of the operations, and the state that results from it."""
 
     first: int
-    """The first answered operation that is not among them."""
+    """The index of the first answered operation that this ordering does not include yet."""
     ahead: int
-    """Bit n: answered operation `first + n` is among them."""
+    """Bit n is set if this ordering includes answered operation `first + n`."""
     used: int
-    """Bit n: optional operation n is among them."""
+    """Bit n is set if this ordering includes optional operation n."""
     state: Hashable
     guesses: int = 0
-    """How often optional operations were brought in."""
+    """The number of optional operations used. A series from one session counts as one."""
     last: Operation | None = None
     parent: _Node | None = None
 
@@ -102,9 +104,9 @@ def search(
     should_stop: Callable[[], bool] = lambda: False,
     bytes_max: int = BYTES_MAX,
 ) -> Result:
-    """Look for an order, beginning in any of the states `starts`.
+    """Search for a valid order of the operations, starting from any state in `starts`.
 
-    `in_log_order`: it must also agree with the indexes that came with the answers.
+    With `in_log_order`, the order must also agree with the log indexes in the responses.
     """
     return _Search(operations, in_log_order=in_log_order).run(starts, should_stop, bytes_max)
 
@@ -160,7 +162,10 @@ class _Search:
         heapq.heappush(self._queue, (cost, -next(self._serial), deviates, node))
 
     def _deadline(self, node: _Node) -> float:
-        """Return when the first remaining operation returned: none called later can be next."""
+        """Return the earliest return time of the remaining operations.
+
+        An operation that was called after this time cannot come next.
+        """
         width = node.ahead.bit_length()
         deadline = self._first_return[node.first + width]
         for offset in range(width):
@@ -169,7 +174,9 @@ class _Search:
         return deadline
 
     def _take(self, node: _Node, offset: int, deadline: float) -> list[_Node]:
-        """Return what may follow if answered operation `node.first + offset` is next."""
+        """Return the nodes that result from applying answered operation `node.first + offset`
+        next.
+        """
         operation = self._answered[node.first + offset]
         if node.ahead >> offset & 1 or operation.call.began > deadline:
             return []
@@ -182,7 +189,7 @@ class _Search:
         ]
 
     def _deviations(self, node: _Node) -> Iterator[_Node]:
-        """Yield what may follow if anything but the first remaining operation is next."""
+        """Yield the nodes that result from applying any operation but the next one in log order."""
         deadline, position = self._deadline(node), self._answered[node.first].position
         at = node.first + 1
         while self._first_call[at] <= deadline:
@@ -193,7 +200,7 @@ class _Search:
         yield from self._guesses(node, deadline)
 
     def _guesses(self, node: _Node, deadline: float) -> Iterator[_Node]:
-        """Yield what may follow from an optional operation, or from a session's first few."""
+        """Yield the nodes that result from one optional operation, or a series from one session."""
         tried = set()
         runs: dict[Session, _Node] = {}
         for number, operation in enumerate(self._optional):
@@ -228,7 +235,7 @@ def _size_bytes(state: Any) -> int:
 
 
 def _minima_from(times: list[float]) -> list[float]:
-    """Return for each position the least time from there on, and NEVER behind the last."""
+    """Return `min(times[i:])` for each index i, followed by `NEVER`."""
     return list(itertools.accumulate(reversed(times), min, initial=NEVER))[::-1]
 
 

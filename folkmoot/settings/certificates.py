@@ -1,14 +1,14 @@
-"""Certificates for a cluster: its own authority, and what each server and client gets from it.
+"""Creates a cluster's certificate authority (CA), and issues server and client certificates.
 
-Import this module lazily: it loads cryptography, which most programs do not need. What a
-certificate says of its holder is read by `transport/credentials.py`, which also says what it means.
+Import this module lazily: it loads cryptography, which most programs do not need.
+`transport/credentials.py` reads and interprets the identity in a certificate.
 
-Each gets a folder with three files, whose names are those of a Kubernetes secret of certificates,
-so that one from cert-manager is as good:
+Each server or client gets a directory with three files. They are named as in a Kubernetes TLS
+secret, so a secret from cert-manager works too:
 
-    ca.crt     the authority: whose certificates the others must have
-    tls.crt    who this is
-    tls.key    by which it proves that: for its owner alone
+* `ca.crt`: the CA that must have signed the peers' certificates.
+* `tls.crt`: the holder's certificate.
+* `tls.key`: the holder's private key, readable only by its owner.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ AUTHORITY_KEY = "ca.key"
 AUTHORITY_DAYS = 3650
 DAYS = 365
 SERVER_NAME = "folkmoot.internal"
-"""In every server's certificate, for programs that check a host name, as Prometheus does."""
+"""A host name in every server certificate, for programs that verify one, such as Prometheus."""
 BEGINS_BEFORE = timedelta(hours=1)
-"""Clocks differ."""
+"""Certificates are backdated by this much, to allow for clock differences between hosts."""
 
 
 @attrs.frozen
 class Signer:
-    """An authority, and the key by which it signs."""
+    """A certificate authority's certificate and private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -56,17 +56,17 @@ class Signer:
 
 @attrs.frozen
 class Holder:
-    """What a certificate says. Times are UTC."""
+    """The identity and validity period in a certificate. Times are in UTC."""
 
     subject: str
-    """Who it is: "node/1", "client/anna", or "authority" for that itself."""
+    """The identity, such as "node/1" or "client/anna". For a CA certificate it is "authority"."""
     cluster: str
     begins: datetime
     ends: datetime
 
 
 def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) -> Holder:
-    """Make a cluster's authority. Its key can make anybody a server: keep it off the servers."""
+    """Create a cluster's CA. Its key can issue server certificates, so keep it off the servers."""
     check_name(cluster, "cluster")
     if (directory / AUTHORITY_KEY).exists():
         raise UsageError(f"{directory / AUTHORITY_KEY} already exists: choose another directory")
@@ -86,7 +86,7 @@ def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) ->
 def issue(
     authority: Path, role: Role, name: str, days: int = DAYS, hosts: Sequence[str] = ()
 ) -> tuple[Path, Holder]:
-    """Make the files of a server or client, in a folder of its own beside the authority's.
+    """Issue a server or client certificate into a subdirectory of the CA's directory.
 
     `hosts` are the names and addresses by which browsers reach a server.
     """
@@ -113,14 +113,14 @@ def issue(
     folder.mkdir(mode=0o700, exist_ok=True)
     _write(folder / KEY, _pem_of_key(key), mode=0o600)
     _write(folder / CERTIFICATE, made.public_bytes(Encoding.PEM))
-    # All of them: while the authority is being changed, there are two.
+    # Copy every trusted CA certificate: there are two while the CA is being rotated.
     trusted = x509.load_pem_x509_certificates((authority / AUTHORITY).read_bytes())
     _write(folder / AUTHORITY, b"".join(one.public_bytes(Encoding.PEM) for one in trusted))
     return folder, _holder(made)
 
 
 def show(path: Path) -> Holder:
-    """Say whose a certificate is, and until when: the file, or the folder that has it."""
+    """Return a certificate's identity and validity. `path` is the file or its directory."""
     if path.is_dir():
         path = path / (CERTIFICATE if (path / CERTIFICATE).exists() else AUTHORITY)
     try:
@@ -142,7 +142,9 @@ def _host(text: str) -> x509.GeneralName:
 
 
 def _holder(certificate: x509.Certificate) -> Holder:
-    """Read a certificate. Raises ExtensionNotFound and RemoteProtocolError for a strange one."""
+    """Read a certificate. Raises ExtensionNotFound or RemoteProtocolError if it is not
+    Folkmoot's.
+    """
     extensions = certificate.extensions
     if extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
         names = certificate.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
@@ -214,13 +216,13 @@ def _usage(*used: str) -> x509.KeyUsage:
 
 
 def _name(cluster: str, name: str) -> x509.Name:
-    """Make the name that people see."""
+    """Return the X.509 subject name, which certificate viewers display."""
     fields = (NameOID.ORGANIZATION_NAME, cluster), (NameOID.COMMON_NAME, name[:64])
     return x509.Name([x509.NameAttribute(*field) for field in fields])
 
 
 def _now() -> datetime:
-    return datetime.now(UTC)  # noqa: TID251 - a certificate is in force by the time of day
+    return datetime.now(UTC)  # noqa: TID251 - certificate validity uses wall-clock time
 
 
 def _pem_of_key(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -228,7 +230,7 @@ def _pem_of_key(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _write(path: Path, data: bytes, mode: int = 0o644) -> None:
-    """Write a file in one step, so that a server that reads it again never finds half of it."""
+    """Replace a file atomically, so that a server that reloads it never reads a partial file."""
     beside = path.with_name(f".{path.name}.new")
     beside.unlink(missing_ok=True)
     descriptor = disk.open_file(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

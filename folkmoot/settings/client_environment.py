@@ -37,14 +37,14 @@ def hidden_variables(config: ClientConfig, *, uses_tls: bool) -> list[str]:
 
 
 def warn_once(variables: list[str]) -> None:
-    """Log the hidden variables that this process does not know about yet."""
+    """Warn about hidden variables, except those already reported or deliberately overridden."""
     if new := [name for name in variables if name not in _known]:
         _known.update(new)
         loggers.general.warning("%s", explanation(new), extra={"folkmoot_event": "hidden_variable"})
 
 
 def explanation(variables: list[str]) -> str:
-    """Say that these variables are ignored, and how to use them. Values may be secret."""
+    """Return the warning about ignored variables. It omits their values, which may be secret."""
     return (
         f"config= hides {', '.join(variables)}, which the environment sets: replace "
         "ClientConfig(...) with ClientConfig.from_environment(...)"
@@ -56,6 +56,6 @@ def _is_hidden(setting: Setting, config: ClientConfig) -> bool:
     owner = config if setting.owner is ClientConfig else config.tls
     if not text or getattr(owner, setting.field.name) != setting.default:
         return False
-    with suppress(ConfigError):  # an invalid value is ignored just the same
+    with suppress(ConfigError):  # a variable with an invalid value also counts as hidden
         return from_text(setting, text, setting.env) != setting.default
     return True

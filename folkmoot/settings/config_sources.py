@@ -1,8 +1,7 @@
-"""Configuration from a file, the environment and flags, onto the classes of `core/config.py`.
+"""Builds the classes of `core/config.py` from a file, the environment and flags.
 
-Texts and mappings in, checked objects out; reading files and the environment is the caller's.
-The fields are not listed here: they are read from the attrs classes, so there is no second list
-that could disagree.
+The caller reads the file and the environment, and passes in text and mappings. The list of settings
+is derived from the attrs classes, so there is no second list to keep in step.
 
 A setting has one path, "raft.heartbeat_s". It comes, in rising order of precedence, from its
 default, from the file (table `[raft]`, key `heartbeat_s`), from the environment
@@ -35,8 +34,9 @@ DEFAULT = "default"
 HIDDEN = "(hidden)"
 """Shown in place of a secret."""
 ROOTS: tuple[tuple[str, type], ...] = (("", NodeConfig), ("client", ClientConfig))
-"""Which class stands at which table of the file: a node's own settings at the top, a client's under
-[client]."""
+"""The TOML table of each root class: node settings are at the top level, and client settings are
+under [client].
+"""
 ENV_PREFIX = "FOLKMOOT_"
 ENV_OTHERS = frozenset(
     {"URL", "TEST_URL", "CONFIG", "HISTORY", "LEASE"}
@@ -76,7 +76,7 @@ _STRING_OR_COMMENT = re.compile(
 
 @attrs.frozen
 class Setting:
-    """One leaf of the configuration."""
+    """A single setting, identified by its dotted path."""
 
     path: str
     owner: type
@@ -112,7 +112,7 @@ class Setting:
 
 @attrs.frozen
 class Given:
-    """A value and the place that it came from, in words for the user."""
+    """A setting's value, with a description of its source for use in messages."""
 
     value: Any = attrs.field(repr=False)  # it may be a secret
     origin: str
@@ -125,7 +125,7 @@ class Loaded:
     node: NodeConfig
     client: ClientConfig
     given: Mapping[str, Given]
-    """By path, in order; a value that was not given has the origin "default"."""
+    """Every setting's value and origin, by path. An unset value has the origin "default"."""
 
 
 def _settings(owner: type, prefix: str, prefixes: dict[type, str]) -> Iterator[Setting]:
@@ -140,8 +140,9 @@ def _settings(owner: type, prefix: str, prefixes: dict[type, str]) -> Iterator[S
 
 
 _PREFIXES: dict[type, str] = {}
-"""Where each class stands. One that is part of two others stands once, for both: limits hold for
-node and client alike."""
+"""The path prefix of each configuration class. A class that is nested in two others has a single
+prefix: for example, `limits` applies to both the node and the client.
+"""
 SETTINGS: Mapping[str, Setting] = {
     setting.path: setting
     for table, owner in ROOTS
@@ -164,7 +165,8 @@ def from_document(text: str, source: str) -> dict[str, Given]:
     _check_key_lengths(text, source)
     try:
         return dict(_flatten(tomllib.loads(text.removeprefix("\ufeff")), "", source))
-    except (ValueError, RecursionError) as error:  # also endless digits, and endless nesting
+    # Besides syntax errors, this catches huge integers and excessive nesting.
+    except (ValueError, RecursionError) as error:
         raise ConfigError(f"{source}: {error}{_syntax_hint(text, error)}") from None
 
 
@@ -248,11 +250,12 @@ def _report_unknown(name: str) -> None:
 
 
 def from_assignments(assignments: typing.Iterable[str], flag: str) -> dict[str, Given]:
-    """Read "path=value" texts, as the flag `flag` brings them."""
+    """Parse the "path=value" arguments of the command-line option `flag`."""
     found = {}
     for assignment in assignments:
         path, equals, text = assignment.partition("=")
-        # A token has a colon, and may stand behind a mistyped name.
+        # Mask everything after a colon in error messages. Tokens contain a colon, and if the
+        # setting's name is mistyped, nothing else shows that the value is secret.
         assignment = re.sub(r":.+", f":{HIDDEN}", assignment)
         if not equals:
             raise ConfigError(f"{flag} {assignment}: write {flag} NAME=VALUE")
@@ -326,7 +329,7 @@ def _member(node_id: object, peer_address: Any, client_address: Any) -> Member:
 
 
 def from_text(setting: Setting, text: str, origin: str) -> object:
-    """Make the value that a text of the environment or of a flag stands for."""
+    """Parse and validate a setting's value from an environment variable or a flag."""
     value: object = text
     if setting.kind in (int, float):
         value = _number(text, setting.kind)
@@ -344,7 +347,7 @@ def _number(text: str, kind: Callable[[str], object]) -> object:
     try:
         return kind(text)
     except ValueError:
-        return text  # refused below, where the words for it are
+        return text  # later validation parses any unit, or reports the error
 
 
 def _optional(kind: object) -> bool:
@@ -355,8 +358,10 @@ _NEEDED = {int: "a whole number", float: "a number", bool: "true or false", str:
 
 
 def _checked(setting: Setting, value: Any, origin: str) -> object:
-    """The value, if its type and bounds are right. Raises ConfigError with field, value, bound and
-    origin."""
+    """Validate a value's type and bounds, and return it converted to the setting's type.
+
+    Raises ConfigError, naming the setting, the value, the bound and the value's origin.
+    """
     kind: Any = str if _optional(setting.kind) else setting.kind
     if typing.get_origin(kind) is tuple:
         return value if isinstance(value, tuple) else _members(value, origin)
@@ -408,10 +413,9 @@ def _members(value: object, origin: str) -> tuple[Member, ...]:
 
 
 def build(*sources: Mapping[str, Given]) -> Loaded:
-    """Put the sources together, later ones winning, and make the objects.
+    """Merge the sources and build the configuration. Later sources take precedence.
 
-    Raises ConfigError; for a rule between fields it says where each field that the rule names came
-    from.
+    Raises ConfigError. If several settings conflict, the message gives the origin of each.
     """
     given = _defaults()
     for source in sources:
@@ -421,7 +425,7 @@ def build(*sources: Mapping[str, Given]) -> Loaded:
 
 
 def _join_addresses(given: Given, tls_directory: str) -> Given:
-    """Accept the same spellings as in a client's URL."""
+    """Normalize `join.addresses`, which accepts the same forms as a client's URL."""
     url = ",".join(filter(None, map(str.strip, given.value.split(","))))
     if not url:
         return given
@@ -438,8 +442,9 @@ def _join_addresses(given: Given, tls_directory: str) -> Given:
 
 
 def client_from_environment(environment: Mapping[str, str]) -> ClientConfig:
-    """Make the settings of a program that gives none in code. Raises ConfigError, also for a
-    variable of a server's that is wrong.
+    """Build a client's configuration from the environment alone.
+
+    Raises ConfigError for an invalid variable, even one that only servers use.
     """
     client: ClientConfig = _make(ClientConfig, _defaults() | from_environment(environment))
     return client

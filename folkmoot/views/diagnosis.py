@@ -1,6 +1,6 @@
-"""What `folkmoot doctor` makes of facts: a finding for each, with what to do about it.
+"""The rules of `folkmoot doctor`, which turn measurements into findings with advice.
 
-The same rules serve this machine, and what running servers say of theirs.
+The same rules apply to the local host and to the reports of running servers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
 
 
 class Finding(NamedTuple):
-    """How one thing is."""
+    """The result of one check: its severity, topic, description and advice."""
 
     state: State
     topic: str
@@ -52,13 +52,13 @@ SIZES_ADVISED = {
 def judged(
     topic: str, text: str, advice: str, *, warns: bool = False, fails: bool = False
 ) -> Finding:
-    """Return a finding, which has its advice only where something is wrong."""
+    """Return a finding. The advice is included only if the finding warns or fails."""
     state = State.CRITICAL if fails else State.WARNING if warns else State.OK
     return Finding(state, topic, text, advice if state else "")
 
 
 def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield the settings that are allowed, and risky."""
+    """Yield a finding for each setting that is valid but risky."""
     storage, tls = settings["storage"], settings["tls"]
     if not storage["fsync"]:
         text = "storage.fsync is off: a power cut loses acknowledged writes"
@@ -105,7 +105,8 @@ def of_quorum(view: ClusterView) -> Finding:
     voters = [one for one in view.members if one.voter]
     down = sum(one.status is None for one in voters)
     found = of_voters(len(voters), down, sum(not one.is_storing for one in voters) - down)
-    if view.leader is not None and not view.is_stalled:  # the leader may reach more of them
+    # A working leader shows that there is a quorum, even if this client cannot reach it.
+    if view.leader is not None and not view.is_stalled:
         return found._replace(state=min(found.state, State.WARNING))
     return found
 
@@ -135,7 +136,10 @@ def of_timeouts(view: ClusterView, session_timeout_s: float | None) -> Finding:
 
 
 def of_voters(count: int, down: int = 0, stalled: int = 0) -> Finding:
-    """Judge how many members vote. Those that are `down` or `stalled` have their own findings."""
+    """Rate the number of voters, and report how many more may fail.
+
+    Voters that are `down` or `stalled` are also reported individually, by other checks.
+    """
     if stalled:
         spare = (count - 1) // 2 - down - stalled
         text = f"{count}, of which {down + stalled} storing nothing"
@@ -151,7 +155,7 @@ def of_voters(count: int, down: int = 0, stalled: int = 0) -> Finding:
 
 
 def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
-    """Judge a machine, by `host_facts`."""
+    """Yield findings on a host's software, memory and swap, from the result of `host_facts`."""
     uvloop, free, swap = (
         host["packages"].get("uvloop"),
         host["memory_free_bytes"],
@@ -171,14 +175,14 @@ def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def of_descriptors(room: int, wanted: int) -> Finding:
-    """Judge for how many clients there are file descriptors."""
+    """Warn if the file descriptor limit allows only `room` of the `wanted` client connections."""
     text = f"enough for {min(room, wanted):,} of {wanted:,} clients"
     advice = f"Raise the hard limit (`ulimit -Hn`, LimitNOFILE) to {wanted + 1000} or more."
     return judged("descriptors", text, advice, warns=room < wanted)
 
 
 def of_space(free_bytes: int, reserve_bytes: int) -> Finding:
-    """Judge the room on a disk."""
+    """Compare a disk's free space with its reserve."""
     text = f"{size(free_bytes)} free, with a reserve of {size(reserve_bytes)}"
     advice = "Free some space or enlarge the disk: writes need a majority above the reserve."
     warns, fails = is_disk_tight(free_bytes, reserve_bytes), not fits(reserve_bytes, free_bytes)
@@ -195,7 +199,7 @@ def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Fin
 
 
 def of_file_system(kind: str) -> Finding:
-    """Judge what the data directory lies on."""
+    """Warn if the data directory's file system is not persistent, or has unreliable locks."""
     why = (
         "Its files are lost with the host or container"
         if kind in _FORGETFUL
@@ -206,7 +210,7 @@ def of_file_system(kind: str) -> Finding:
 
 
 def of_certificate(left_s: float) -> Finding:
-    """Judge when a certificate ends, or its authority."""
+    """Rate the time left until a certificate or its certificate authority expires."""
     days, limits = int(left_s / 86_400), MEASURES["certificate"].limits
     return judged(
         "certificate",
@@ -218,7 +222,9 @@ def of_certificate(left_s: float) -> Finding:
 
 
 def of_clock(server_s: float, asked_s: float, answered_s: float) -> Finding:
-    """Judge a server's time of day, which it has told between two times of this machine."""
+    """Check a server's wall clock, which was read between local times `asked_s` and
+    `answered_s`.
+    """
     off_s = max(server_s - answered_s, asked_s - server_s, 0)
     advice = "Run NTP on both: certificates, tokens and schedules depend on the system clock."
     text = f"{off_s:.1f} s off this machine's"
@@ -226,7 +232,7 @@ def of_clock(server_s: float, asked_s: float, answered_s: float) -> Finding:
 
 
 def of_agreement(topic: str, by_member: Mapping[int, object], advice: str) -> Finding:
-    """Judge what should be the same on all members."""
+    """Warn if the members differ in a value that should be the same on all of them."""
     values = {*by_member.values()}
     each = ", ".join(f"{value} on member {node_id}" for node_id, value in by_member.items())
     text = each if len(values) > 1 else f"{next(iter(values))} on all that answer"
@@ -234,7 +240,9 @@ def of_agreement(topic: str, by_member: Mapping[int, object], advice: str) -> Fi
 
 
 def of_machines(by_member: Mapping[int, Mapping[str, int]]) -> Iterator[Finding]:
-    """Yield the types of machines that members have in different versions, or not all have."""
+    """Yield a warning for each state machine type that some members lack or run in another
+    version.
+    """
     advice = (
         "Start all members with the newest --machine. Its new operations are rejected until then."
     )
@@ -249,7 +257,7 @@ def of_machines(by_member: Mapping[int, Mapping[str, int]]) -> Iterator[Finding]
 
 
 def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
-    """Judge what a running server says of itself to an administrator."""
+    """Yield findings on the settings, host and data sizes in a running server's report."""
     settings = report["settings"]
     yield from of_settings(settings)
     yield from of_host(report["host"])
@@ -258,7 +266,9 @@ def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def of_sizes(report: Mapping[str, Any]) -> Iterator[Finding]:
-    """Warn of the counts with which a server's longest turn still grows."""
+    """Warn of counts above `SIZES_ADVISED`, which can pause the server's event loop for too
+    long.
+    """
     for key, (count_max, what) in SIZES_ADVISED.items():
         if report.get(key, 0) > count_max:
             text = f"{report[key]:,} {what} can pause every server, and cause an election"

@@ -1,4 +1,4 @@
-"""Who holds a lock, or what is like one, and who waits for it."""
+"""The holders and waiters of locks, semaphores, elections and schedules, in one format."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election", "schedule
 
 @lazy_attrs.frozen
 class Party:
-    """Who holds something, or waits for it."""
+    """A session or lease that holds a resource or waits for it."""
 
     client: str
     session: int
     seconds: float
-    """For so long."""
+    """How long the party has held the resource, or waited for it."""
     token: int = 0
     candidate: int = 0
-    """Its number in an election."""
+    """The party's candidate number in an election, else 0."""
     label: str = ""
 
     def __str__(self) -> str:
@@ -32,18 +32,18 @@ class Party:
 
 @lazy_attrs.frozen
 class Lock:
-    """A lock, or what is like one."""
+    """The holders and waiters of a resource whose type is in `KINDS`."""
 
     name: str
     type: str
     holders: list[Party]
     waiting: int
     waiters: list[Party]
-    """The first of them."""
+    """The first waiters in the queue. `waiting` is the total number."""
 
 
 def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:
-    """Read what a machine says of itself. Times are log time in ms."""
+    """Build a `Lock` from a resource's `describe` result, whose times are log time in ms."""
     now = answer["time"]
 
     def party(

@@ -1,4 +1,4 @@
-"""A cluster as its members describe it, each for itself. One that is down is part of the answer."""
+"""Merges the members' status reports into one view, which includes the members that are down."""
 
 from __future__ import annotations
 
@@ -22,35 +22,37 @@ from folkmoot.views.status_defaults import (
 from folkmoot.views.units import size
 
 LAG_MAX = 1000
-"""A member that is so many entries behind could not take another's place yet."""
+"""A member that lags by more log entries than this is not ready to replace another member."""
 SILENCE_MAX_S = 5
 """A running member that the leader has not heard from for longer is cut off."""
 
 
 @lazy_attrs.frozen
 class MemberView:
-    """One member: what it says of itself, or why it does not."""
+    """One member's configuration, with its status report or the reason why there is none."""
 
     node_id: int
     client_address: str
     peer_address: str
     voter: bool
     will_vote: bool
-    """It is no voter yet, and becomes one once it has caught up."""
+    """Whether the member is still joining, and will become a voter once it has caught up."""
     priority: int
-    """Leadership goes to the highest one."""
+    """The member's leadership priority. The cluster prefers the voter with the highest value."""
     zone: str
     status: Status | None = attrs.field(converter=attrs.converters.optional(complete_status))
-    """Its own answer; None when it is down."""
+    """The member's own status report, or None if it is down."""
     trouble: str = ""
-    """Why there is no answer."""
+    """The reason why the member returned no status."""
     lag: int | None = None
-    """Entries of the leader's log that it has not confirmed to the leader; None where unknown."""
+    """The number of committed entries that the member has not applied, or None if unknown. For a
+    member that is down, this counts the entries that it has not acknowledged to the leader.
+    """
     sent: Mapping[str, object] | None = None
-    """What the leader says of a snapshot that it sends to it."""
+    """The leader's progress report on the snapshot that it is sending to this member, if any."""
 
     reached_at: tuple[str, ...] = ()
-    """Where it has answered: through a tunnel, say, that is not its own address."""
+    """The addresses at which the member responded. Through a tunnel, they differ from its own."""
     seen_by_leader: MemberEntry = attrs.field(default=NO_ENTRY, converter=complete_entry)
     """Its entry in the leader's member list. Holds only defaults without a leader."""
     awaits_leader: bool = False
@@ -65,18 +67,21 @@ class MemberView:
 
     @property
     def address_from_here(self) -> str:
-        """Where to ask it. Its own address if that works: another may lead to any member."""
+        """The address at which this client should contact the member.
+
+        The member's own address is preferred if it works, since another may route to any member.
+        """
         is_direct = self.client_address in self.reached_at or not self.reached_at
         return self.client_address if is_direct else self.reached_at[0]
 
     @property
     def cluster_id(self) -> str:
-        """The cluster that it has said it is of, in hex; empty if it has not."""
+        """The cluster ID that the member reported, in hex, or an empty string if there is none."""
         return self.reported["cluster_id"]
 
     @property
     def snapshot(self) -> dict[str, object] | None:
-        """How far the snapshot is that it gets, if it gets one."""
+        """The progress of the snapshot that the member is receiving, or None."""
         own = self.reported["receiving"]
         return snapshot_of(own, self.sent, is_up=self.status is not None)
 
@@ -87,7 +92,10 @@ class MemberView:
 
     @property
     def shortage(self) -> str | None:
-        """ "disk full", or "disk low" or "memory low" where less is free than the reserve."""
+        """The member's shortage: "disk full", "disk low", "memory low" or None.
+
+        "Low" means that less than the reserve is free.
+        """
         if self.storage["full"]:
             return "disk full"
         if self.storage["low"]:
@@ -126,7 +134,7 @@ class MemberView:
         return self.status is not None and not self.is_blocked and not self.awaits_leader
 
     def _since_start(self, duration_s: float | None) -> float:
-        """Return a duration that the leader reports, without the time before a restart."""
+        """Cap a duration that the leader reports about this member at the member's uptime."""
         return float(min(duration_s or 0, self.reported["uptime_s"]))
 
     @property
@@ -159,21 +167,21 @@ class MemberView:
 
     @property
     def part(self) -> str:
-        """Its part in decisions: voter, learner or joining."""
+        """The kind of membership: "voter", "learner" or "joining"."""
         if self.voter:
             return "voter"
         return "joining" if self.will_vote else "learner"
 
     @property
     def role(self) -> str:
-        """Its role in its own words, or "down"; of one that does not vote its part."""
+        """The Raft role that a voter reports, a non-voter's kind of membership, or "down"."""
         if not self.status:
             return "down"
         return str(self.status["role"]) if self.voter else self.part
 
     @property
     def state(self) -> str:
-        """How it is, in a few words."""
+        """A short description of the member's condition, such as "up to date" or "drained"."""
         if not self.status:
             return f"down: {self.trouble}"
         if self._blockage:
@@ -183,7 +191,7 @@ class MemberView:
         if self.snapshot:
             return words(self.snapshot)
         if self.lag is None:
-            return "up"  # nobody leads, or the leader has not heard of it yet
+            return "up"  # there is no leader, or the member's progress is not known yet
         entries = "entry" if self.lag == 1 else "entries"
         return f"{self.lag:,} {entries} behind" if self.lag else "up to date"
 
@@ -206,7 +214,7 @@ class MemberView:
             "lag": self.lag,
             "clients": status["connections"] - 1
             if status
-            else None,  # one of them is this question
+            else None,  # excludes this request's connection
             "clients_max": status and status["connections_max"],
             "uptime_s": status and status["uptime_s"],
             "version": status and status["version"],
@@ -230,11 +238,11 @@ class MemberView:
 
 @lazy_attrs.frozen
 class ClusterView:
-    """All members at about one time."""
+    """The status of all members, collected at about the same time."""
 
     members: tuple[MemberView, ...]
     leader: MemberView | None
-    """The member that leads in the highest term that a member knows."""
+    """The member that reports being leader. If several do, it is the one with the highest term."""
 
     @property
     def best(self) -> Status:
@@ -245,7 +253,7 @@ class ClusterView:
         return max(answers, key=newness, default=NO_STATUS)
 
     def member(self, node_id: int) -> MemberView:
-        """Return one of them. Raises UsageError."""
+        """Return the member with this ID. Raises UsageError if there is none."""
         found = {one.node_id: one for one in self.members}
         if node_id not in found:
             raise UsageError(f"there is no member {node_id}: members are {sorted(found)}")
@@ -312,7 +320,7 @@ class ClusterView:
 
     @property
     def health(self) -> str:
-        """One word on the whole.
+        """A short summary of the cluster's health.
 
         "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off,
         stalled or damaged, or a link between voters is dead), "stalled" (no quorum stores entries),
@@ -343,7 +351,7 @@ class ClusterView:
         return "" if self.leader else "the cluster has no leader"
 
     def as_data(self) -> dict[str, Any]:
-        """The stable shape in JSON."""
+        """Return the view as JSON data, in a format that is stable across releases."""
         best = self.best if self.up else None
         return {
             "cluster": best and best["cluster"],
@@ -365,7 +373,7 @@ class ClusterView:
 
 
 def newness(status: Mapping[str, Any]) -> tuple[int, int]:
-    """Order answers by how much their servers know."""
+    """Return a sort key that is greatest for the most up-to-date status."""
     return int(status["term"]), int(status["commit_index"])
 
 
@@ -373,7 +381,7 @@ def merge(
     members: Sequence[Mapping[str, Any]],
     answers: Sequence[tuple[str, Mapping[str, Any] | FolkmootError]],
 ) -> ClusterView:
-    """Put the answers of one cluster's members together. Pure."""
+    """Build a view from the member list, and the status or error that each address returned."""
     found = {
         address: complete_status(cast("Status", status))
         for address, status in answers
@@ -391,7 +399,7 @@ def merge(
     lags = _lags(leading, statuses) if leading else {}
     seen = {one["node_id"]: one for one in leading["members"]} if leading else {}
     waiting = {i for i in statuses if leading and not _follows(statuses[i], leading, seen.get(i))}
-    # One that has just moved knows that before the others do.
+    # Prefer the addresses that a member reports for itself: after a move, it knows them first.
     where = {one["node_id"]: one for one in entries}
     where |= {i: one for i in statuses for one in statuses[i]["members"] if one["node_id"] == i}
     views = tuple(
@@ -439,9 +447,10 @@ def _follows(status: Status, leading: Status, seen: MemberEntry | None) -> bool:
 
 
 def _lags(leading: Status, statuses: Mapping[int, Status]) -> dict[int, int]:
-    """Entries that members have not applied yet, or, of one that does not answer, have not got.
+    """Return how many committed entries each member has not applied, by node ID.
 
-    Of one that a new leader has not heard of it is unknown: then it has none here.
+    For a member that did not respond, the leader's match index is used instead. A member whose
+    index is unknown or 0, for example under a new leader, is omitted.
     """
     applied = {node_id: status["applied_index"] for node_id, status in statuses.items()}
     reached = {one["node_id"]: one["match_index"] for one in leading["members"]} | applied
@@ -455,7 +464,10 @@ def _lags(leading: Status, statuses: Mapping[int, Status]) -> dict[int, int]:
 def snapshot_of(
     receiving: Mapping[str, object] | None, sent: Mapping[str, Any] | None, *, is_up: bool
 ) -> dict[str, object] | None:
-    """Put together what the member says and what the leader says of it; None: it gets none."""
+    """Return a snapshot transfer's progress, or None if there is no transfer.
+
+    The member's own report, `receiving`, is preferred to the leader's report, `sent`.
+    """
     if receiving:
         return dict(receiving)
     if not sent or (is_up and sent["received_bytes"] >= sent["size_bytes"]):
@@ -464,7 +476,7 @@ def snapshot_of(
 
 
 def share_of(snapshot: Mapping[str, Any]) -> float:
-    """How much of the present phase is done, from 0 to 1."""
+    """Return the completed fraction of a snapshot transfer's current phase, from 0 to 1."""
     if snapshot["phase"] == "receiving":
         done, total = snapshot["received_bytes"], snapshot["size_bytes"]
     elif snapshot["phase"] == "restoring":
@@ -475,7 +487,7 @@ def share_of(snapshot: Mapping[str, Any]) -> float:
 
 
 def words(snapshot: Mapping[str, Any] | None) -> str:
-    """Say it in a few words; empty for a member that gets no snapshot."""
+    """Describe a snapshot transfer's progress briefly. Returns an empty string for None."""
     if snapshot is None:
         return ""
     if snapshot["phase"] == "receiving":

@@ -36,13 +36,13 @@ class State(enum.IntEnum):
 
 
 class Measure(NamedTuple):
-    """A number that is held against limits. To reach one is to be in that state."""
+    """A monitored quantity, with the threshold at which it enters each state."""
 
     words: str
     advice: str
     limits: Mapping[State, float]
     sign: int = 1
-    """-1: less is worse."""
+    """1 if higher values are worse, or -1 if lower values are worse."""
     topic: str = ""
     """If set, `doctor` shows the value under this topic, even when it is within the limits."""
 
@@ -115,11 +115,11 @@ MEASURES = {
     ),
 }
 Problem = tuple[State, str, str]
-"""How bad it is, what it is, and what to do."""
+"""A problem's severity, description and remedy."""
 
 
 class Reading(NamedTuple):
-    """The value of a measure, for a member or (0) for the cluster."""
+    """The value of a measure for one member, or for the whole cluster if `member` is 0."""
 
     name: str
     member: int
@@ -156,7 +156,7 @@ def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Prob
 
 
 def _faults(view: ClusterView) -> Iterator[Problem]:
-    """Yield the problems that are no matter of a limit."""
+    """Yield the problems that have no threshold in `MEASURES`, such as a missing leader."""
     up = [one for one in view.members if one.status]
     if view.leader is None:
         said = view.best["leader"]
@@ -238,12 +238,15 @@ def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
 
 
 def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
-    """Yield each resource that is not the same on all members, with who differs from the most."""
+    """Yield a problem for each diverged resource, naming the member that most others differ
+    from.
+    """
     found: dict[str, dict[int, set[int]]] = {}
     for member in up:
         for one in member.reported["differing_resources"]:
             pairs = found.setdefault(one["name"], {})
-            for other in one["members"]:  # it may be down, or lack the resource
+            # Record both directions, because the other member may be down or lack the resource.
+            for other in one["members"]:
                 pairs.setdefault(other, set()).add(member.node_id)
                 pairs.setdefault(member.node_id, set()).add(other)
     for name, pairs in found.items():
@@ -297,7 +300,10 @@ def _of_limits(view: ClusterView) -> Iterator[Reading]:
 
 
 def _stall_advice(member: MemberView) -> str:
-    """Point away from the disk if only the leader sees the stall, as it does after a pause."""
+    """Return special advice if only the leader sees a member's stall, else an empty string.
+
+    The cause is then probably a pause or the network, rather than the member's disk.
+    """
     own_s = member.storage["stalled_s"]
     if member.shortage or own_s is None or own_s >= STALL_S / 2:
         return ""
@@ -321,7 +327,7 @@ def _transfer_advice(view: ClusterView, leader_ms: float) -> str:
         return ""
     best = min(candidates, key=lambda one: (-one.priority, one.sync_ms))
     remedy = f"run `folkmoot leader transfer {best.node_id}`"
-    if best.priority < view.leader.priority:  # leadership would return
+    if best.priority < view.leader.priority:  # leadership would return to the slow member
         remedy = f"restart it with `priority` {best.priority} or less, and {remedy}"
     return f"It leads, so every write waits for its disk, although others are faster: {remedy}."
 

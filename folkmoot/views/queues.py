@@ -17,13 +17,15 @@ Ask = Callable[..., Awaitable[Any]]
 BLOCKED_S = 60
 """`doctor` reports a queue whose ready jobs have waited this long for another job."""
 LISTED_MAX = 10
-"""Queues that `doctor` names for each kind of problem."""
+"""The maximum number of queues that `doctor` names for each kind of problem."""
 FAILURES_WINDOW_S = 600
 FAILURES_MIN = 3
-"""`doctor` reports so many failed attempts within the window, or one for each unfinished job."""
+"""`doctor` reports a queue with this many failed attempts within `FAILURES_WINDOW_S`, or with at
+least as many failed attempts as unfinished jobs.
+"""
 _UNFINISHED = "delayed", "running", "ready"
 _EXAMINED_MAX = 100
-"""Queues whose recent events `doctor` reads, for each of those states."""
+"""For each state in `_UNFINISHED`, `doctor` reads the recent events of up to this many queues."""
 _FAILURE = re.compile(r"item (\d+) after attempt (\d+)(?:: (.*))?", re.DOTALL)
 QUEUE_MEASURES = {
     f"queue_{figure}": Measure(words, "", {})

@@ -1,4 +1,4 @@
-"""Sizes and durations for people."""
+"""Human-readable formatting of sizes and durations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Barriers: nobody passes before enough have come, nor goes on before all have left.
+"""Models of the barrier and the double barrier.
+
+No party passes until enough parties have arrived. At a double barrier, no party finishes leaving
+until all have left.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -13,7 +16,7 @@ from folkmoot.history.models.part import Part, becomes, equals, fits, perhaps, s
 
 
 class Gate(NamedTuple):
-    """How many have come and may still wait, and the log index at which it last opened."""
+    """A barrier's state: how many parties may be waiting, and the log index of its last opening."""
 
     waiting: int = 0
     opened_at: int = 0
@@ -31,7 +34,10 @@ def _pass(gate: Gate, parties: int, index: int) -> Iterator[Gate]:
 
 
 def barrier(resource: Resource) -> Iterator[Part]:
-    """Each round uses up as many arrivals as there are parties."""
+    """Model a barrier: each opening consumes `parties` arrivals.
+
+    A barrier that predates the recording is not checked.
+    """
     if not resource.is_new:
         return
     part, parties = Part("", [Gate()]), min(resource.settings("parties", 1))
@@ -46,12 +52,13 @@ def barrier(resource: Resource) -> Iterator[Part]:
             part.add(call, _arrive)
             part.add(end, _pass, parties, end.index, rank=1)
         elif end is None and (call.session, call.args[0]) not in withdrawn:
-            part.add(perhaps(call), _arrive)  # it may have passed, and died before it heard so
+            # The client may have passed the barrier, and died before it received the event.
+            part.add(perhaps(call), _arrive)
     yield part
 
 
 Inside = frozenset[tuple[int, int]]
-"""Session and request of each party."""
+"""The (session ID, request number) of each party that is inside a double barrier."""
 
 
 def _enter(inside: Inside, session: int, request: int) -> Iterator[Inside]:
@@ -63,7 +70,7 @@ def _leave(inside: Inside, session: int, request: Any) -> Iterator[Inside]:
 
 
 def double_barrier(resource: Resource) -> Iterator[Part]:
-    """Entering is a barrier; leaving returns only when nobody is inside."""
+    """Model a double barrier: `enter` acts as a barrier, and `leave` waits until all have left."""
     yield from barrier(resource)
     nobody: Inside = frozenset()
     part = Part("leaving", [nobody], lambda inside: f"{len(inside)} inside")

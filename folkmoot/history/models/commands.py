@@ -1,4 +1,4 @@
-"""The commands that each model accounts for, with a rule or because they change nothing it keeps.
+"""The commands that each model knows: each has a rule, or leaves the modelled state unchanged.
 
 Pure: no I/O, no clock, no randomness.
 

@@ -1,11 +1,11 @@
-"""Locks, semaphores, elections and schedules: who holds how much, under which token.
+"""Models of locks, semaphores, elections and schedules, which track each holder's token and share.
 
-A grant happens between the claim and the answer or event that brought its token. It ends when it is
-given back or taken away, or with its session. Grants of which no client has heard are left out:
-they only keep others waiting.
+A grant takes effect between the request and the response or event that delivers its token. It ends
+when it is released or revoked, or when its session ends. Grants that no client learned of are
+omitted, because their only effect is to keep other clients waiting.
 
-A lease is told of a grant again when it repeats its request, so even the first answer in a history
-may come long after the grant.
+A lease that repeats a request receives the same grant again. For a lease, even the first recorded
+response may therefore come long after the grant.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -21,16 +21,16 @@ from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource, Ses
 from folkmoot.history.models.part import Part, becomes, session_end
 
 EVERYTHING = 1 << 31
-"""What a writer takes of a read-write lock."""
+"""The capacity of a read-write lock, all of which a writer takes. Also stands for "no limit"."""
 
 
 class Held(NamedTuple):
-    """The state of all of them."""
+    """The modelled state of a lock, semaphore, election or schedule. `size` is its capacity."""
 
     size: int
     last_token: int = 0
     shares: tuple[tuple[int, int], ...] = ()
-    """Each holder's token, and how much it has."""
+    """Each holder's token, and the part of the capacity that it holds."""
 
     def __str__(self) -> str:
         holders = ", ".join(f"token {token}" for token, _ in self.shares)
@@ -39,21 +39,22 @@ class Held(NamedTuple):
 
 def _grant(held: Held, token: int, share: int, may_be_inherited: bool) -> Iterator[Held]:
     shares = (*held.shares, (token, share))
-    # The token of a grant that was handed over is drawn before a task asks for it.
+    # A hand-over assigns the token before a task requests the grant, so an inherited token may be
+    # lower than the last one seen.
     is_token_right = token > held.last_token or may_be_inherited
     if is_token_right and sum(one for _, one in shares) <= held.size:
         yield Held(held.size, max(token, held.last_token), shares)
 
 
 def _found(held: Held, token: int, share: int, is_size_fixed: bool) -> Iterator[Held]:
-    """A shared grant is reported that may be older than others, and than the present size."""
+    """Add a lease's shared grant, which may predate other grants and the latest resize."""
     unlimited = held if is_size_fixed else held._replace(size=EVERYTHING)
     for after in _grant(unlimited, token, share, may_be_inherited=True):
         yield after._replace(size=held.size)
 
 
 def _keep(held: Held, token: int, most: int) -> Iterator[Held]:
-    """A holder keeps at most so much: with 0 its grant ends."""
+    """Reduce a holder's share to at most `most`. A share of 0 ends the grant."""
     shares = dict(held.shares)
     if token in shares:
         shares[token] = min(shares[token], most)
@@ -78,7 +79,7 @@ def _may_vacate(held: Held) -> Iterator[Held]:
 
 
 def _may_withdraw(held: Held, tokens: frozenset[int]) -> Iterator[Held]:
-    """A lease's grant stays if another call has requested it too."""
+    """Allow a withdrawal to end the grants or not: another call may have requested them too."""
     yield held._replace(shares=tuple(one for one in held.shares if one[0] not in tokens))
     yield held
 
@@ -109,7 +110,7 @@ def _size(resource: Resource) -> int:
 
 
 def holders(resource: Resource) -> Iterator[Part]:
-    """No more is held than there is, tokens rise, and only a holder's fenced writes succeed."""
+    """Check that grants fit the capacity, tokens increase, and only holders pass a fence."""
     size = _size(resource)
     part = Part("", [Held(size)], str)
     claims = _add_grants(part, resource)
@@ -129,7 +130,10 @@ def holders(resource: Resource) -> Iterator[Part]:
 
 
 def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
-    """Return the call that each token was granted to; of a lease's calls, the first."""
+    """Add an operation for each grant to `part`, and return the granted calls by token.
+
+    If a lease received the same token several times, its first call is returned.
+    """
     claims: dict[int, Call] = {}
     is_shared = resource.type_name in ("semaphore", "read_write_lock")
     is_size_fixed = not resource.effective("resize", "folkmoot_configure")
@@ -151,7 +155,9 @@ def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
 
 
 def _is_known(call: Call, claims: dict[int, Call]) -> bool:
-    """Tell whether the model has the grant whose token is a call's first argument by then."""
+    """Return whether the model knows the token in the call's first argument by the time of the
+    call.
+    """
     claim = claims.get(call.args[0])
     if claim is None or not (claim.session.is_lease and call.is_answered):
         return claim is not None
@@ -177,7 +183,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
         elif call.name == "release" or resource.type_name != "election":
             token = call.args[0]
         else:
-            token = UNKNOWN  # it names candidates, and the leader may be one of them
+            token = UNKNOWN  # the command removes candidates, which may include the leader
         if token is UNKNOWN:
             part.add(call, _may_vacate)
         elif token in claims:
@@ -192,7 +198,8 @@ def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> N
     for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", "begin"):
         if _is_known(call, claims):
             part.add(call, _holds, call.args[0])
-    # An heir is listed as the holder before one of its tasks has claimed the grant.
+    # After a hand-over, the receiving session is listed as the holder even before one of its tasks
+    # has claimed the grant.
     certain = {token for token, claim in claims.items() if token < claim.session.took_over_at}
     leased = {token for token, claim in claims.items() if claim.session.is_lease}
     for call in resource.effective("leader", "describe"):
@@ -212,7 +219,7 @@ def _fire(fired_ms: int, due_ms: int) -> Iterator[int]:
 
 
 def schedule(resource: Resource) -> Iterator[Part]:
-    """Runs exclude one another, and each occurrence is begun once."""
+    """Model a schedule: runs never overlap, and each occurrence begins at most once."""
     yield from holders(resource)
     part = Part("occurrences", [0], "fired up to {} ms".format)
     for call in resource.effective("begin"):

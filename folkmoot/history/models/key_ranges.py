@@ -26,7 +26,7 @@ class KeyRange(NamedTuple):
     finds_absent: bool = False
 
     def among(self, keys: list[str]) -> list[str]:
-        """Return those of the sorted keys that it affects."""
+        """Return the keys, from a sorted list, that this range operation affects."""
         found = keys[bisect_left(keys, self.low) : bisect_left(keys, self.high)]
         return [key for key in found if key not in self.excepted]
 
@@ -65,7 +65,9 @@ def operations_by_key(
 
 
 def _last_found_absent(first: Mapping[str, float], ranges: Sequence[KeyRange]) -> dict[str, float]:
-    """Return when a call began that last found each key absent before `first`, or 0."""
+    """For each key, return the start time of the last range operation that found the key absent and
+    returned before `first[key]`. The time is 0 if there is no such operation.
+    """
     since = dict.fromkeys(first, 0.0)
     waiting, active = sorted(first, key=first.__getitem__), list[str]()
     for one in sorted(ranges, key=lambda one: one.operation.call.ended, reverse=True):

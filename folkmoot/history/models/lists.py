@@ -15,7 +15,7 @@ Values = tuple[Any, ...]
 
 
 def _apply(values: list[Any], name: str, args: Values) -> Any:
-    """Do to a list of Python's what the call does, and return the answer."""
+    """Apply a call to a Python list, and return the expected result."""
     match name, args:
         case "insert", (at, new):
             where = len(values) if at is None else at
@@ -52,7 +52,7 @@ def _see(state: Values, start: int, found: Values, length: int) -> Iterator[Valu
 
 
 def sequence(resource: Resource) -> Iterator[Part]:
-    """A list that is older than the history is checked once it was read whole, or cleared."""
+    """Model a list. If it predates the recording, checks start once it is fully read or cleared."""
     part = Part("", [() if resource.is_new else UNKNOWN])
     for call in resource.effective("insert", "set", "pop", "remove", "index"):
         part.add(call, _step, call.name, call.args, call.output)

@@ -1,7 +1,7 @@
-"""The map and all that is built on it: each key is a register with a version.
+"""The model of the map and the primitives built on it: each key is a versioned register.
 
-A call about several keys counts for each of them. A key with a time to live, or with an owner, may
-be gone at any moment.
+A call on several keys is checked separately for each key. A key that has a TTL or an owner may
+disappear at any moment.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -21,14 +21,14 @@ from folkmoot.transport.codec import pack
 
 ANY_VERSION = KEEP_TTL = -1
 DELETED_AT_ONCE = 1000
-"""`delete_prefix` stops after so many keys."""
+"""The maximum number of keys that one `delete_prefix` command deletes."""
 _CONDITIONAL = ("folkmoot_touch_if", "folkmoot_delete_if")
 _TOP = "\U0010ffff" * 4
-"""Sorts behind the keys."""
+"""An upper bound for key ranges: it sorts after any realistic key."""
 
 
 class Entry(NamedTuple):
-    """The state of a key that is there; None is that of one that is not."""
+    """The state of an existing key. The state of an absent key is None."""
 
     value: Any = UNKNOWN
     version: Any = UNKNOWN
@@ -40,7 +40,10 @@ PRESENT = Entry()
 
 
 def _see(entry: Entry | None, seen: Entry | None) -> Iterator[Entry | None]:
-    """The key was found to be so. With UNKNOWN, nobody has looked."""
+    """Yield the key's state if it agrees with the observation `seen`.
+
+    `seen` is None if the call found the key absent, and `UNKNOWN` if the call observed nothing.
+    """
     if seen is UNKNOWN:
         yield entry
     elif seen is None:
@@ -128,7 +131,7 @@ def by_key(resource: Resource) -> Iterator[Part]:
 
 
 class _Keys:
-    """Sorts calls by the keys that they are about."""
+    """Converts calls into operations on single keys and on key ranges."""
 
     def __init__(self) -> None:
         self.operations: defaultdict[str, list[Operation]] = defaultdict(list)
@@ -262,7 +265,10 @@ class _Keys:
     def _nearest(
         self, call: Call, low: str, high: str, found: Any, rule: Rule, *, ascends: bool
     ) -> None:
-        """`found` was the first key and value of a range, or the last."""
+        """Record that `found` was the first (key, value) in a range, or the last if not `ascends`.
+
+        The keys that the search skipped must be absent. If `found` is None, the range was empty.
+        """
         if found is not None:
             key, value = found
             self._add(call, key, rule, Entry(value))

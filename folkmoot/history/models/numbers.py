@@ -1,4 +1,4 @@
-"""Counters, generators of ids, latches and rate limiters.
+"""Models of counters, ID generators, latches and rate limiters.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -20,7 +20,7 @@ class Bounds(NamedTuple):
     high: int = (1 << 63) - 1
 
     def allow(self, value: Any) -> bool:
-        """Tell whether a value, which may be unknown, can lie within them."""
+        """Return whether a value is within the bounds, or is unknown."""
         return value is UNKNOWN or bool(self.low <= value <= self.high)
 
 
@@ -31,7 +31,7 @@ class Counter(NamedTuple):
     narrowest: Bounds
     widest: Bounds
     held: Bounds | None = None
-    """The range of its known values, while it is a counter that predates the history."""
+    """The range of values seen so far. Tracked only for a counter that predates the recording."""
 
     def __str__(self) -> str:
         return shown(self.value)
@@ -49,7 +49,10 @@ def _swap(state: Counter, expected: Any, new: int) -> Iterator[Counter]:
 
 
 def _answer(state: Counter, seen: int, is_justified: bool = True) -> Iterator[Counter]:
-    """A read, a refusal, or the end of a wait, has shown the value."""
+    """Check the counter value `seen`, which a read, a refusal or a finished wait reported.
+
+    `is_justified` is whether that value explains the refusal or the end of the wait.
+    """
     if fits(state.value, seen) and is_justified:
         yield state._replace(value=seen)
 
@@ -70,7 +73,11 @@ def _configure(state: Counter, *changes: tuple[str, int]) -> Iterator[Counter]:
 
 
 def _allowing_removal(state: Counter, new: Counter, rule: Rule, *args: Any) -> Iterator[Counter]:
-    """An old counter is idle, and removed, at the value nearest to 0 within its unknown bounds."""
+    """Apply `rule` to a counter that predates the recording, and may have been recreated as `new`.
+
+    An idle counter is removed when it has the value nearest to 0 within its bounds. The bounds are
+    unknown here, so removal is allowed at the value nearest to 0 within the range seen so far.
+    """
     for after in rule(state, *args):
         if after.held is None or after.value is UNKNOWN:
             yield after
@@ -94,13 +101,16 @@ def _bounds(config: dict[str, Any]) -> Bounds:
 
 
 def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part]:
-    """A change is refused if, and only if, it would leave the bounds."""
+    """Model a counter: a change fails as out of bounds exactly if it would exceed the bounds."""
     given = {_bounds(config) for config in resource.configs}
     zeros = {min(max(0, low), high) for low, high in given}
     if len(zeros) != 1:
-        return  # an idle counter is made anew by the next client, so it may jump between them
+        # The clients' bounds imply different initial values. Any client can recreate an idle
+        # counter, so the value may jump between them and cannot be checked.
+        return
     zero = zeros.pop() if begins_at_zero else UNKNOWN
-    # Any of the clients may have made it. An older counter may have bounds that none of them names.
+    # Any client may have created the counter with its own bounds. A counter that predates the
+    # recording may have bounds that no recorded client uses.
     lows, highs = zip(*given, strict=True)
     widest = Bounds(min(lows), max(highs)) if resource.is_new else Bounds()
     narrowest = Bounds(max(lows), min(highs)) if resource.is_new else Bounds(*Bounds()[::-1])
@@ -142,12 +152,14 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
 
 
 def id_generator(resource: Resource) -> Iterator[Part]:
-    """A counter that may begin anywhere, as it does in a restored cluster."""
+    """Model an ID generator as a counter with an unknown start, as in a restored cluster."""
     return counter(resource, begins_at_zero=False)
 
 
 class Latch(NamedTuple):
-    """How far a latch has to count, if that was said, and how far it has come."""
+    """A latch's state: the target count (None until set), the count so far, and the keys
+    counted.
+    """
 
     total: int | None = None
     done: int = 0
@@ -167,7 +179,7 @@ def _count(latch: Latch, amount: int, key: str, total: int | None, rest: Any) ->
 
 
 def latch(resource: Resource) -> Iterator[Part]:
-    """Each key counts once, and no wait ends before the count is down."""
+    """Model a latch: each key counts once, and no wait ends before the count reaches zero."""
     if not resource.is_new and not resource.effective("reset", DELETED):
         return
     part = Part("", [Latch() if resource.is_new else UNKNOWN])
@@ -205,7 +217,7 @@ def _reschedule(state: Limiter, *changes: tuple[str, int]) -> Iterator[Limiter]:
 
 
 def rate_limiter(resource: Resource) -> Iterator[Part]:
-    """Each permit reserves a stretch of the log's time, and no two of those overlap."""
+    """Model a rate limiter: permits reserve intervals of log time, which must not overlap."""
     new = Limiter(0, max(resource.settings("rate", 1)), min(resource.settings("per_ms", 1000)))
     part = Part("", [new], str)
     for call in resource.effective("acquire"):

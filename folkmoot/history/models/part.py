@@ -1,4 +1,4 @@
-"""What models are made of.
+"""Building blocks for the models: `Part`, and the rules and helpers that they share.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -21,42 +21,48 @@ class Part:
     label: str
     starts: Sequence[Hashable]
     describe: Callable[[Any], str] = shown
-    """Puts a state into words."""
+    """Formats a state for the report."""
     operations: list[Operation] = attrs.field(factory=list)
 
     def add(self, call: Call, rule: Rule, *args: Hashable, rank: int = 0) -> None:
-        """Say that `rule(state, *args)` happened during a call, or may have if it has no answer."""
+        """Add the step `rule(state, *args)` during a call. It is optional if the outcome is
+        unknown.
+        """
         self.operations.append(Operation(call, rule, args, rank))
 
 
 def fits(one: object, other: object) -> bool:
-    """Tell whether two values can be the same."""
+    """Return whether two values are equal, or either one is `UNKNOWN`."""
     return one is UNKNOWN or other is UNKNOWN or one == other
 
 
 def field(output: Any, position: int) -> Any:
-    """Return a part of an answer that may be unknown."""
+    """Return `output[position]`, or `UNKNOWN` if the whole output is unknown."""
     return UNKNOWN if output is UNKNOWN else output[position]
 
 
 def becomes(state: object, new: Hashable) -> Iterator[Hashable]:
-    """The rule of what replaces any state."""
+    """The rule for an operation that replaces the state with `new`, whatever it was before."""
     yield new
 
 
 def equals(state: object, seen: Hashable) -> Iterator[Hashable]:
-    """The rule of what shows the whole state."""
+    """The rule for an operation that observes the whole state, which must match `seen`."""
     if fits(state, seen):
         yield seen
 
 
 def perhaps(call: Call) -> Call:
-    """Return a call of which nobody knows whether, or when, it has had some effect."""
+    """Return a copy of a call with an unknown outcome: it may take effect later, or never."""
     return attrs.evolve(call, ended=NEVER, output=UNKNOWN)
 
 
 def session_end(call: Call) -> Call:
-    """Return the end of a call's session, which may have come after its last sign of life."""
+    """Return a synthetic, optional call that ends the session of `call`.
+
+    The session may end at any time after it sent both `call` and its last successful command. A
+    provisional grant can be lost while its session lives, so then only `call` bounds the time.
+    """
     since = call.began if call.is_provisional else max(call.began, call.session.alive_at)
     return Call(
         call.client,

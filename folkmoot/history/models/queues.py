@@ -19,7 +19,7 @@ ABSENT, READY, DONE = "not put", "ready", "acknowledged"
 
 
 class Delivery(NamedTuple):
-    """An item as a worker got it."""
+    """One delivery of a queue item to a worker."""
 
     call: Call
     token: int
@@ -38,7 +38,7 @@ def _delivery(take: Call) -> Delivery | None:
 
 
 def _deliveries(resource: Resource) -> tuple[list[Delivery], list[Delivery]]:
-    """Return the deliveries, and the answers that told a lease of one again."""
+    """Return two lists: the deliveries, and the responses that repeated a delivery to a lease."""
     found: tuple[list[Delivery], list[Delivery]] = [], []
     seen = set()
     for call in sorted(resource.effective("take"), key=attrgetter("granted_at")):
@@ -55,7 +55,7 @@ def _move(state: object, before: object, after: object, is_right: bool = True) -
 
 
 def queue(resource: Resource) -> Iterator[Part]:
-    """An item has one worker at a time, none once it is acknowledged, and is not passed over."""
+    """Model a queue: items go out in order, to one worker at a time, and never after an ack."""
     yield _order(resource)
     deliveries, repetitions = _deliveries(resource)
     puts = {call.output: call for call in resource.effective("put") if call.is_answered}
@@ -93,7 +93,11 @@ def queue(resource: Resource) -> Iterator[Part]:
 
 
 def _revoke(state: object, token: int) -> Iterator[object]:
-    """A job that seems ready may have had a delivery whose answer was lost."""
+    """Return a running job to the queue.
+
+    A job that the model considers ready can be revoked too: the response that delivered it may have
+    been lost.
+    """
     if state == READY or (type(state) is int and token in (0, state)):
         yield READY
 
@@ -102,7 +106,8 @@ def _describe(state: object) -> str:
     return f"worked on under token {state}" if type(state) is int else str(state)
 
 
-# The state of the order has a bit for each item that waits for its first delivery; lowest first.
+# The state for the order check is a bit set of the items that await their first delivery. The item
+# with the lowest bit must be delivered next.
 
 
 def _put(waiting: int, place: int) -> Iterator[int]:
@@ -123,7 +128,10 @@ def _deliver_first(waiting: int) -> Iterator[int]:
 
 
 def _order(resource: Resource) -> Part:
-    """Only items without delay and key count: the others may have to let later ones pass."""
+    """Return the part that checks the order of first deliveries.
+
+    Items with a delay or a key are excluded, because later items may overtake them.
+    """
     puts = [one for one in resource.effective("put") if one.is_answered and not any(one.args[2:])]
     puts.sort(key=lambda put: (-put.arg(1, 0), put.output))
     places = {put.output: place for place, put in enumerate(puts)}
@@ -142,7 +150,8 @@ def _order(resource: Resource) -> Part:
     }
     for call in resource.effective("take"):
         request, one = call.args[0], _delivery(call)
-        is_one_of_several = request >> NUMBER_BITS  # of wait_any, which may be over already
+        # Nonzero if the take is part of a `wait_any`, which may already have finished.
+        is_one_of_several = request >> NUMBER_BITS
         if field(call.output, 0) == 0 and not is_one_of_several:
             part.add(call, equals, 0)
         if one is None:
@@ -150,7 +159,8 @@ def _order(resource: Resource) -> Part:
             if still_waits or not call.is_answered:
                 part.add(perhaps(call), _deliver_first)
         elif one.item in places and call.session.is_lease and not call.event:
-            part.add(call, _discard, places[one.item], rank=one.token)  # it may be a repetition
+            # The response may only repeat an earlier delivery, so its order is not checked.
+            part.add(call, _discard, places[one.item], rank=one.token)
         elif one.item in places:
             part.add(one.call, _deliver, places[one.item], rank=one.token)
     for call in resource.effective("discard", "discard_dead"):

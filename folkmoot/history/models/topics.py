@@ -14,7 +14,7 @@ from folkmoot.history.models.part import Part, becomes, equals, fits
 
 
 class Head(NamedTuple):
-    """The last revision that anybody has seen, and whether one of unknown outcome came after it."""
+    """A topic's newest observed revision, and whether a publish of unknown outcome followed it."""
 
     revision: int = 0
     has_unseen: bool = False
@@ -64,7 +64,7 @@ class _Published:
 
 
 class Cursor(NamedTuple):
-    """The token of the last consumer, and how far consumers have come."""
+    """A cursor's state: the latest consumer's token, and the highest acknowledged revision."""
 
     token: int = 0
     acknowledged: Any = UNKNOWN
@@ -87,7 +87,8 @@ def topic(resource: Resource) -> Iterator[Part]:
         messages.add(call, _publish, call.output)
     for call in resource.effective("read"):
         floor, head, _ = call.output
-        if floor < head or 1 not in resource.settings("remove_idle", 0):  # or it may be a new one
+        # Skip reads of an empty topic that is removed when idle: it may have been recreated.
+        if floor < head or 1 not in resource.settings("remove_idle", 0):
             messages.add(call, _read, head, published.agrees_with(call))
     cursors: dict[str, Part] = {}
     for call in resource.effective("consume", "resume", "acknowledge", "delete_cursor"):
@@ -103,7 +104,7 @@ def topic(resource: Resource) -> Iterator[Part]:
         for cursor in cursors.values():
             cursor.add(call, becomes, Cursor())
     yield from (messages, *cursors.values())
-    for page in resource.pages:  # however stale it is, it has no gap up to its own end
+    for page in resource.pages:  # even a stale page must have no gaps
         part = Part("a page that was read back", [True], lambda _: "other messages were published")
         part.add(page, equals, published.agrees_with(page))
         yield part
