@@ -59,7 +59,9 @@ class Bridge:
         self.blocking = cluster
         self.timeout_s = positive("timeout", timeout_s)
         self._slow_start: Session | None = None
-        """A session whose start has outlasted a call."""
+        """A session that was still starting when a call timed out. Later calls with a timeout do
+        not wait for it to start.
+        """
 
     @property
     def cluster(self) -> Cluster:
@@ -84,9 +86,11 @@ class Bridge:
         *,
         around: Around = nullcontext,
     ) -> R:
-        """Await the function. If the caller is cancelled it continues, and `undo` follows.
+        """Await `function`, within the timeout.
 
-        `around` also encloses the wait for a server, and is entered in the order of the calls.
+        If the caller is cancelled, the function keeps running. Once it succeeds, `undo` is called
+        with its result. The context manager `around` encloses both the wait for a server and the
+        function. Concurrent calls enter it in the order in which they were made.
         """
         call = _Call(partial(self._perform, function, self.timeout_s, around))
 

@@ -31,7 +31,9 @@ def reload_objects(session: Session | scoped_session[Session]) -> None:
 
 
 def _loaded_names(instance: object) -> list[str]:
-    """Columns come first, because loading one detects a deleted row."""
+    """Return the names of the loaded attributes. Columns come first, because loading one detects a
+    deleted row.
+    """
     state = instance_state(instance)
     attributes = (*state.mapper.column_attrs, *state.mapper.relationships)
     return [attribute.key for attribute in attributes if attribute.key in state.dict]
@@ -42,5 +44,5 @@ def _load(session: Session, instance: object, name: str) -> None:
         getattr(instance, name)
     except ObjectDeletedError:
         raise
-    except InvalidRequestError:  # lazy="raise"
+    except InvalidRequestError:  # a relationship with lazy="raise" needs an explicit refresh
         session.refresh(instance, [name])

@@ -1,4 +1,4 @@
-"""Tells APScheduler's "run now" from this process's copy of a run that another leader started.
+"""Distinguishes an explicit "run now" in APScheduler from a duplicate of an earlier leader's run.
 
 Processes with private job stores compute different times for the same run, so a new leader skips
 times shortly after the last recorded run. Two kinds of time are exempt: one that the application
@@ -48,12 +48,15 @@ class _Write(NamedTuple):
 
 
 class RunRequests:
-    """The run time that this process last wrote for each job, and whether it was a request."""
+    """The next run time that this process last stored for each job, and whether the application
+    explicitly requested that run.
+    """
 
     def __init__(self, scheduler: Any) -> None:
         self._scheduler = scheduler
         self._writes: dict[str, _Write] = {}
-        # Events arrive too late: the scheduler thread may already have processed the job.
+        # Intercept the store's writes. APScheduler's events arrive too late, when the scheduler
+        # thread may already have processed the job.
         lookup = scheduler._lookup_jobstore  # noqa: SLF001
         scheduler._lookup_jobstore = lambda alias: _ObservedStore(lookup(alias), self)  # noqa: SLF001
         scheduler.add_listener(

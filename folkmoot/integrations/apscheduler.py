@@ -217,7 +217,8 @@ class _Candidate(Background[_Candidacy]):
         """End the term. The next one rereads the runs, so a job that stays due is not repeated."""
         logger.error("cannot process jobs; resigning and rejoining the election", exc_info=error)
         self._pause()
-        while self._record.unstarted:  # no other leader would start these
+        # Start the runs that are already claimed, because no other leader will.
+        while self._record.unstarted:
             job, times = self._record.unstarted.popleft()
             try:
                 if times:
@@ -228,20 +229,22 @@ class _Candidate(Background[_Candidacy]):
 
 
 class _Runs:
-    """When each job was due last, of the times for which it was begun."""
+    """The cluster's record of the latest due time for which each job was started."""
 
     def __init__(self, last: folkmoot.sync.Map[float]) -> None:
         self._last = last
         self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
-        """With what the leaders before it wrote. Not this one: two jobs may have one key."""
+        """The current term, with the run times that earlier leaders recorded. This leader's own
+        runs are not added, because two jobs with the same key would then suppress each other.
+        """
         self.unstarted: deque[tuple[Any, list[datetime]]] = deque()
         """The claimed jobs that `claim_each` has yet to yield."""
         self.claimed: list[datetime] = []
-        """The times of the job that `claim_each` has yielded last."""
+        """The claimed run times of the job that `claim_each` yielded last."""
         self.was_refused = False
 
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
-        """This process leads from now on."""
+        """Begin a term as leader, and load the runs that earlier leaders recorded."""
         before = dict(self._last.items())
         self._reign = term, before
         now = datetime.now(UTC).timestamp()  # noqa: TID251 - APScheduler uses the wall clock
@@ -251,7 +254,9 @@ class _Runs:
     def claim_each(
         self, jobs: list[Any], now: datetime, is_requested: Callable[[Any], bool]
     ) -> Iterator[Any]:
-        """Yield the jobs, each claimed before, up to the first that cannot be."""
+        """Claim the jobs in batches and yield each one. Stop at the first batch whose claim
+        fails.
+        """
         for start in range(0, len(jobs), CLAIMED_MAX):
             try:
                 claimed = self._claim(jobs[start : start + CLAIMED_MAX], now, is_requested)
@@ -259,8 +264,9 @@ class _Runs:
                 logger.warning("job %s was not started, and stays due: %s", jobs[start], error)
                 self.was_refused = True
                 return
-            # The executor would take a job that has waited for a slow claim for one that is missed.
-            waited = datetime.now(now.tzinfo) - now  # noqa: TID251 - APScheduler goes by it
+            # After a slow claim, shift the run times by the delay. Otherwise the executor would
+            # discard the runs as misfires.
+            waited = datetime.now(now.tzinfo) - now  # noqa: TID251 - as in APScheduler
             late = waited if waited.total_seconds() > SLOW_S else timedelta()
             self.unstarted = deque((job, [one + late for one in times]) for job, times in claimed)
             while self.unstarted:
@@ -270,9 +276,9 @@ class _Runs:
     def _claim(
         self, jobs: list[Any], now: datetime, is_requested: Callable[[Any], bool]
     ) -> list[tuple[Any, list[datetime]]]:
-        """Return each job with the times for which nobody has run it; note that this process does.
+        """Claim the due runs that no earlier leader started, and return each job with those times.
 
-        Raises where this process does not lead.
+        The claim is a fenced write, so this raises if this process is not the leader.
         """
         if self._reign is None:
             raise NotHeld("this scheduler was resumed, and its process does not lead")
@@ -283,14 +289,16 @@ class _Runs:
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
             late_s = max((job.misfire_grace_time or KEPT_S) + spread_s(job) for job in jobs)
             ttl = min(late_s, KEPT_S) + CLOCKS_S
-            term.check()  # else the write would wait for a new session, through a whole outage
+            term.check()  # fail fast: the write would wait for a new session during an outage
             self._last.set_many(last, ttl=ttl, fence=term)
         return claimed
 
     def _times(
         self, job: Any, now: datetime, before: dict[str, float], is_requested: Callable[[Any], bool]
     ) -> list[datetime]:
-        """Return the times for which a job is due, and no leader before has run it."""
+        """Return a job's due run times, without those that an earlier leader has already
+        started.
+        """
         times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
         is_close = done < job.next_run_time.timestamp() <= done + spread_s(job)
         if not (is_close and is_requested(job)):
@@ -305,14 +313,14 @@ class _Runs:
 
 
 class _Executor:
-    """Stands for one of the scheduler's, and passes on the runs that are this process's."""
+    """Wraps an APScheduler executor, and submits only the runs that this process has claimed."""
 
     def __init__(self, executor: Any, runs: _Runs) -> None:
         self._executor = executor
         self._runs = runs
 
     def submit_job(self, job: Any, run_times: list[datetime]) -> None:
-        """Begin a job, unless another process has."""
+        """Submit the job with its claimed run times, if there are any, instead of `run_times`."""
         if self._runs.claimed:
             self._executor.submit_job(job, self._runs.claimed)
 
@@ -321,12 +329,15 @@ class _Executor:
 
 
 def _is_exiting() -> bool:
-    """Whether Python only waits for running jobs to end: its thread pools take no new ones."""
+    """Whether the interpreter is shutting down, so that its thread pools reject new jobs."""
     return bool(getattr(threading, "_SHUTTING_DOWN", False))
 
 
 def _key(job: Any) -> str:
-    """Return what all processes know a job by: an `id` that was not given is random."""
+    """Return a key that identifies a job in all processes.
+
+    APScheduler's default `id` is random, so such a job is identified by its name and trigger.
+    """
     is_random = re.fullmatch("[0-9a-f]{12}4[0-9a-f]{19}", job.id)
     known_by = f"{job.name} {job.trigger}" if is_random else job.id
     return hashlib.sha256(known_by.encode()).hexdigest()[:32]  # a key's length is limited

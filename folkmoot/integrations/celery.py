@@ -129,15 +129,19 @@ class Scheduler(beat.Scheduler):
         for name, entry in self.schedule.items():
             zone = entry.default_now().tzinfo
             sent_at = sent.pop(_key(name), None)
-            if sent_at is None:  # it was never sent, whatever it says
+            # No run is recorded, so ignore any local change to `entry.last_run_at`.
+            if sent_at is None:
                 first = self._first.get(name, entry.last_run_at) or entry.default_now()
                 sent_at = first.timestamp()
-            # Or each restart would count anew. It also ends the time to live that is given below.
+            # Store the time, so that a restart does not begin the interval again. The write also
+            # clears any TTL that an earlier leader set in the loop below.
             self._runs.set(_key(name), sent_at, fence=term)
             entry.last_run_at = datetime.fromtimestamp(sent_at, zone)
-        for key in sent:  # removed from the schedule, or new in a deployment that is under way
+        # Let the records of unknown tasks expire. They were either removed from the schedule, or
+        # added by a deployment that has not reached this process.
+        for key in sent:
             self._runs.touch(key, UNKNOWN_S, fence=term)
-        self._heap = None  # is made anew
+        self._heap = None  # make Celery rebuild its heap from the updated times
         self._term = term
         return True
 
@@ -162,7 +166,9 @@ class Scheduler(beat.Scheduler):
 
 
 def _key(name: str) -> str:
-    """Celery names a task that was given no name after its arguments, however long they are."""
+    """Return the map key for a task name. Long names are hashed: Celery's default name includes the
+    task's arguments, so it can have any length.
+    """
     data = name.encode()
     return name if len(data) <= KEY_BYTES_MAX else f"{name[:40]} {sha256(data).hexdigest()}"
 

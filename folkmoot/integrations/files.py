@@ -20,11 +20,14 @@ from folkmoot.system.processes import at_fork
 
 _DIGITS = 20
 _MARKS: set[int] = set()
-"""The descriptors that threads of this process lock, or are about to."""
+"""The descriptors of the token files that this process has locked, or is about to lock."""
 
 
 def _close_marks() -> None:
-    """In a fork: its copies would keep the locks, if the parent were killed before it unlocks."""
+    """Close the token files in a forked child.
+
+    Otherwise the child's descriptors would keep the locks if the parent were killed.
+    """
     while _MARKS:
         os.close(_MARKS.pop())
 
@@ -54,14 +57,15 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
     try:
         _MARKS.add(mark)
         locks.lock(mark)
-        # Always as many digits, in one write over the old ones: a crash leaves the one or the
-        # other. Fewer are there only if the very first write was cut off, before any data.
+        # The token has a fixed width and is overwritten in one write, so a crash leaves either the
+        # old token or the new one. A shorter file means that no data has been written yet.
         known = disk.read_at(mark, _DIGITS, 0)
         greatest = int(known) if len(known) == _DIGITS else 0
         if token < greatest:
             raise Fenced(f"{path}: token {greatest} has written it, above {token}")
         disk.write_at(mark, f"{token:0{_DIGITS}d}".encode(), 0)
-        disk.sync(mark)  # first: no smaller token may write, even if this write fails
+        # Persist the token first, so that lower tokens stay fenced even if this write fails.
+        disk.sync(mark)
         _replace(path, data)
     finally:
         _MARKS.discard(mark)
@@ -73,7 +77,7 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
 
 def _replace(path: Path, data: bytes) -> None:
     new = path.with_name(f".{path.name}.new")
-    new.unlink(missing_ok=True)  # what a crash has left may be read-only, or a link
+    new.unlink(missing_ok=True)  # a file left by a crash may be read-only, or a link
     mode = 0o600 if path.exists() else 0o666  # private until it gets the mode of the old one
     with open(disk.open_file(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as written:
         written.write(data)

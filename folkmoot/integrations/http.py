@@ -51,12 +51,14 @@ class Received:
 
 @attrs.define
 class _Request:
-    """Shared with the tasks that a request starts, which may live on and work for other callers."""
+    """The headers of one request. Tasks that the request starts inherit this object, and may
+    outlive the request to work for other callers.
+    """
 
     received: Received | None
 
     def end(self) -> None:
-        """Let `received()` raise in those tasks, too."""
+        """End the request, so that `received()` also raises in the tasks that it started."""
         self.received = None
 
 
@@ -113,7 +115,8 @@ def asgi(app: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
     """
 
     async def wrapped(scope: dict[str, Any], receive: Any, send: Any) -> None:
-        if scope.get("type") == "lifespan":  # no request, and the tasks that it starts have none
+        # A lifespan is not a request, so its tasks must not inherit one.
+        if scope.get("type") == "lifespan":
             return await app(scope, receive, send)
         request = _Request(_read(_header(scope, FENCE), _header(scope, REVISION)))
         token = _REQUEST.set(request)
@@ -127,7 +130,7 @@ def asgi(app: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
 
 
 def _header(scope: dict[str, Any], name: str) -> str | None:
-    """Return a header of an ASGI request. Several of one name are joined, as under WSGI."""
+    """Return a header of an ASGI request. Repeated headers are joined with commas, as in WSGI."""
     wanted = name.lower().encode()
     values = [value for key, value in scope.get("headers", ()) if key.lower() == wanted]
     return b",".join(values).decode("latin-1") if values else None
@@ -159,7 +162,7 @@ def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
 
 
 class _Body:
-    """What a WSGI application answers, each part of it made in the context of its request."""
+    """A WSGI response body that produces each chunk within its request's context."""
 
     def __init__(self, context: Context, parts: Iterable[bytes]) -> None:
         self._context = context
@@ -173,7 +176,7 @@ class _Body:
         return self._context.run(next, self._iterator)
 
     def close(self) -> None:
-        """End the answer, as servers do."""
+        """Close the wrapped body and end the request. The WSGI server calls this."""
         try:
             if hasattr(self._parts, "close"):
                 self._context.run(self._parts.close)
@@ -182,16 +185,20 @@ class _Body:
 
 
 def _read(fence: str | None, revision: str | None) -> Received:
-    """Read the headers. A fence that cannot be read is one that nobody holds: (0, 0)."""
+    """Parse the headers. A malformed fence becomes (0, 0), so that fenced writes fail."""
     grant = None
     if fence is not None:
         parts = fence.split(":")
         is_whole = len(parts) == 2 and all(map(_is_number, parts))
         grant = CallersGrant((int(parts[0]), int(parts[1])) if is_whole else (0, 0))
-    revisions = (one.strip(" ") for one in (revision or "").split(","))  # it may come repeatedly
+    # Repeated headers arrive joined with commas.
+    revisions = (one.strip(" ") for one in (revision or "").split(","))
     return Received(grant, max(map(int, filter(_is_number, revisions)), default=0))
 
 
 def _is_number(text: str) -> bool:
-    """Whether it is one that an entry can have: `int` raises for thousands of digits."""
+    """Whether the text is a decimal number that is short enough to be a log index.
+
+    The length check also protects `int`, which raises for thousands of digits.
+    """
     return text.isdecimal() and len(text) <= 18

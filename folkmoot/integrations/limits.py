@@ -29,7 +29,7 @@ from folkmoot.integrations._url import find_url
 _SCHEMES = ["folkmoot", "folkmoots", "folkmoot+shared"]
 _KEY_LENGTH_MAX = 512
 _FRESH_S = 0.1
-"""How much too late a reported reset time may be."""
+"""The maximum number of seconds by which a reported reset time may be too late."""
 _Window = tuple[int, float, int, float]
 
 
@@ -91,7 +91,8 @@ class _Counters(TimestampedSlidingWindow):
     def _begin_write(self, expiry: int) -> dict[str, Any]:
         """Note a write, and return the option that gives a new counter its expiry.
 
-        A TTL pauses while a directory is closed, and a Unix time needs the server's own clock.
+        A local directory gets a Unix time, because a TTL would pause while the directory is closed.
+        A remote cluster gets a TTL, because its clock may differ from this host's.
         """
         self._written_at = time.monotonic()
         return {"expires_at": unix_time() + expiry} if self._is_local else {"ttl": expiry}
@@ -106,7 +107,8 @@ class _Counters(TimestampedSlidingWindow):
     async def _reset_time(self, key: str, cluster: Cluster) -> float:
         counters = self._map(cluster)
         if time.monotonic() - self._written_at > _FRESH_S:
-            await counters.delete("\0")  # no such key, but TTLs are as of the latest write
+            # TTLs are reported as of the latest write, so refresh them with a no-op write.
+            await counters.delete("\0")
         entry = await counters.entry(_stored(key))
         return time.time() + (0 if entry is None else entry.ttl or 0)
 

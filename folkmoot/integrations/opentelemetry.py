@@ -56,7 +56,7 @@ class OpenTelemetry:
         self._waited = _histogram(meter, "folkmoot.grant.wait.duration", _GRANT_BUCKETS_S)
         self._held = _histogram(meter, "folkmoot.grant.hold.duration", _GRANT_BUCKETS_S)
         self._since: WeakKeyDictionary[Claim, float] = WeakKeyDictionary()
-        """Since when something is waited for or, once it was granted, held."""
+        """For each claim, when its wait began or, once it is granted, when its hold began."""
 
     @property
     def is_active(self) -> bool:

@@ -31,13 +31,15 @@ VERSIONS = 20
 _ETAG_DIGITS = 12
 ATTEMPTS = 20
 _ACCESS = ("SSECustomer", "RequestPayer", "ExpectedBucketOwner")
-"""How the arguments begin that reading the object needs as well."""
+"""Prefixes of the `put_object` arguments that must also be passed to `head_object`."""
 _ABSENT = {"404", "NoSuchKey", "NotFound"}
 _DENIED = {"403", "AccessDenied", "Forbidden"}
 _MISMATCH = {"412", "PreconditionFailed"}
 _CONFLICT = {"409", "Conflict", "ConditionalRequestConflict", "OperationAborted"}
 _DENIALS_MAX = 3
-"""An object that keeps a write from creating it counts as unreadable after this many reads."""
+"""The number of consecutive denied reads after which `put` raises the error. The conditional writes
+in between have shown that the object exists, so it must be unreadable.
+"""
 
 
 def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **more: Any) -> None:
@@ -72,7 +74,8 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
         try:
             found = client.head_object(Bucket=bucket, Key=key, **access)
         except ClientError as error:
-            # Without s3:ListBucket, a missing key is denied too. A conditional write tells which.
+            # Without s3:ListBucket, reading a missing key is denied too. The conditional write
+            # below shows whether the object exists.
             denials = denials + 1 if _code(error) in _DENIED else 0
             if denials >= _DENIALS_MAX or _code(error) not in _ABSENT | _DENIED:
                 _explain(error, bucket, key)
@@ -86,7 +89,7 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
             )
         except ClientError as error:
             if _code(error) in _CONFLICT or ("IfMatch" in condition and _code(error) in _ABSENT):
-                denials = 0  # it may have been deleted
+                denials = 0  # the object may have been deleted meanwhile
             elif _code(error) not in _MISMATCH:
                 _explain(error, bucket, key)
                 raise
@@ -121,7 +124,7 @@ def _check_version(found: dict[str, Any], name: str, token: int, etag: str) -> s
 
 
 def _lower_case(metadata: dict[str, str]) -> dict[str, str]:
-    """They travel as HTTP headers, whose names a proxy may capitalise, and boto3 keeps that."""
+    """Convert metadata names to lower case. They are HTTP headers, which a proxy may capitalize."""
     return {name.lower(): value for name, value in metadata.items()}
 
 

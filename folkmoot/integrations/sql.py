@@ -29,7 +29,9 @@ TABLE = (
     "token BIGINT NOT NULL, writes BIGINT NOT NULL) /*! ENGINE=InnoDB */"
 )
 """The DDL for a migration. The comments make MySQL's table case-sensitive and transactional."""
-_RAISE = (  # MySQL counts the rows that are different afterwards: so `writes` is
+# MySQL's row count excludes unchanged rows. Incrementing `writes` makes the row count even if its
+# token stays the same.
+_RAISE = (
     "UPDATE folkmoot_fences SET token = {}, writes = writes + 1 WHERE name = {} AND token <= {}"
 )
 _BEGIN = (
@@ -43,12 +45,12 @@ _BEGIN_ON_MYSQL = (
 _WRITES = "SELECT writes FROM folkmoot_fences WHERE name = {} AND token <= {}"
 _GREATEST = "SELECT token FROM folkmoot_fences WHERE name = {}"
 _MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
-"""Names of its dialects and its drivers."""
+"""The dialect and driver names that identify MySQL or MariaDB."""
 _NOT_MYSQL = frozenset({"sqlite3", "psycopg", "psycopg2", "pg8000"})
 _ROW_ON_MYSQL = "SELECT 1 FROM (SELECT 1 AS one) probe WHERE 1 = 0 /*! + 1 */"
-"""Only MySQL executes the comment, and so finds a row."""
+"""A query that detects MySQL: only MySQL executes the comment, and so returns a row."""
 _MYSQL_IN_TRANSACTION = 1
-"""A flag of the status that its server sends with each answer."""
+"""The "in transaction" bit of the status flags in each MySQL response."""
 _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
 
 
@@ -104,7 +106,8 @@ def _check_token(connection: Any, name: str, token: int) -> None:
     if _is_mysql(connection):
         _lock_on_mysql(connection, name, token)
     update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
-    for statement in (update, insert, update):  # again: a smaller token may have just made the row
+    # The update is repeated in case a holder with a lower token has just inserted the row.
+    for statement in (update, insert, update):
         rows = _execute(connection, *statement).rowcount
         if rows < 0:
             raise _unknown_driver(connection, "how many rows a statement has changed")
@@ -122,7 +125,8 @@ def _check_token(connection: Any, name: str, token: int) -> None:
 def _too_late(connection: Any, name: str, token: int) -> Fenced:
     latest = f"{_GREATEST} FOR UPDATE" if _is_mysql(connection) else _GREATEST
     greater = "a greater token"
-    with suppress(Exception):  # only for the message, and rows are made by the application's code
+    # The token only improves the message, and a custom row factory may break this lookup.
+    with suppress(Exception):
         greater = f"token {_execute(connection, latest, name).fetchall()[0][0]:d}"
     return Fenced(
         f"{name!r}: {greater} has written here, above {token}: roll back. If each new holder is "
@@ -132,9 +136,10 @@ def _too_late(connection: Any, name: str, token: int) -> Fenced:
 
 def _lock_on_mysql(connection: Any, name: str, token: int) -> None:
     """Lock the row, and make sure that this transaction sees what the last holder has written."""
-    # An UPDATE that finds no row would lock out the names around it.
+    # Insert first: an UPDATE that finds no row takes a gap lock, which blocks neighbouring names.
     _execute(connection, _BEGIN_ON_MYSQL, name, token)
-    # Under REPEATABLE READ, plain reads see the database as it was at the first of them.
+    # Under REPEATABLE READ, plain reads use the snapshot from the transaction's first read. If a
+    # locking read returns something else, that snapshot is stale.
     latest = _execute(connection, f"{_WRITES} FOR UPDATE", name, token).fetchall()
     if latest and latest != _execute(connection, _WRITES, name, token).fetchall():
         raise ConditionFailed(
@@ -166,12 +171,13 @@ def _execute(connection: Any, statement: str, *values: object) -> Any:
     if _is_sqlalchemy(connection):
         from sqlalchemy import text
 
-        # A name for each place: PostgreSQL would deduce two types for one that is used twice.
+        # Give each placeholder its own name. PostgreSQL could infer conflicting types for a
+        # parameter that is used twice.
         named = {f"value{place}": value for place, value in enumerate(values)}
         statement = statement.format(*(f":{name}" for name in named))
         return connection.execute(text(statement), named)
     styles = (getattr(sys.modules.get(one), "paramstyle", None) for one in _libraries(connection))
-    mark = _MARKS.get(next(filter(None, styles), "format"))  # Django's say nothing
+    mark = _MARKS.get(next(filter(None, styles), "format"))  # Django has no `paramstyle`
     if mark is None:
         raise UsageError(f"{connection!r} is not known here: use it through SQLAlchemy")
     cursor = connection.cursor()
@@ -226,6 +232,6 @@ def _is_mysql(connection: Any) -> bool:
 
 
 def _libraries(connection: Any) -> list[str]:
-    """Return where its class comes from, and those that this one is derived from."""
-    kinds = connection.__class__.__mro__  # not `type`: a proxy gives the class of what it wraps
+    """Return the top-level package names of the connection's class and its base classes."""
+    kinds = connection.__class__.__mro__  # unlike `type()`, this sees through proxy objects
     return [kind.__module__.partition(".")[0] for kind in kinds]

@@ -89,7 +89,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
         self._thread_grants = _ThreadGrants()
         self._leaving = threading.RLock()  # a signal's handler may call `stop`
-        """Keeps a heartbeat from entering a group again that is being left."""
+        """Prevents a heartbeat from rejoining a group while `leave_group` is leaving it."""
 
     def _start(self) -> None:
         self._cluster = folkmoot.sync.open(
@@ -203,13 +203,15 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
                             self._enter(members.create, self._capabilities[group_id])
             except (
                 FolkmootError
-            ) as error:  # tooz would repeat it for ever, and `stop` wait for that
+            ) as error:  # if this raised, tooz would retry forever and block `stop`
                 logger.warning("the heartbeat in group %r has failed: %s", group_id, error)
                 return min(RETRY_S, self._membership_s / 3)
         return self._membership_s / 3
 
     def _enter(self, write: Callable[..., int | None], capabilities: object) -> bool:
-        """Write this member's key by `create` or `replace`; say whether that was done."""
+        """Write this member's key with a map's `create` or `replace`. Return whether it
+        succeeded.
+        """
         done = write(self._me, capabilities, ttl=self._membership_s, timeout=self._wait_s)
         return done is not None
 
@@ -271,7 +273,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
 
 @attrs.frozen(eq=False)
 class _Acquired:
-    """One `acquire` that was not released yet. The shared ones of a thread have one grant."""
+    """One unreleased `acquire` call. A thread's shared acquisitions all use the same grant."""
 
     grant: folkmoot.sync.Grant
     is_shared: bool
@@ -309,7 +311,7 @@ class Lock(ToozLock):
         self._thread_grants = thread_grants or _ThreadGrants()
         self._acquired: list[_Acquired] = []
         self._changing = threading.RLock()  # a signal's handler may call `release`
-        """Around each use of `_acquired`; never held while the cluster is asked."""
+        """Protects `_acquired`. It is never held during a request to the cluster."""
 
     @property
     def acquired(self) -> bool:
@@ -340,12 +342,13 @@ class Lock(ToozLock):
         """
         me = threading.get_ident()
         with self._changing:
-            # What this thread has lost, it need not release any more. If it does, that must not
-            # hit another thread's grant, so only the oldest are forgotten.
+            # A thread may never release its lost grants, so limit how many are tracked. Keep the
+            # newest ones, or a late `release` would release another thread's grant instead.
             lost = [one for one in self._acquired if one.thread == me and not one.grant.held]
             for one in lost[:-LOST_MAX]:
                 self._forget(one)
-            # Another thread waits its turn: else readers that overlap would starve a writer.
+            # Reuse only this thread's read grant. If threads shared a grant, overlapping readers
+            # could starve a writer.
             for one in [*self._acquired]:
                 if shared and one.is_shared and one.thread == me and one.grant.held:
                     self._acquired.append(again := _Acquired(one.grant, shared))
@@ -376,7 +379,7 @@ class Lock(ToozLock):
         """
         me = threading.get_ident()
         with self._changing:
-            # Its own first, also if that is lost: another thread may have the lock by now.
+            # Prefer this thread's grant, even a lost one: another thread may hold the lock now.
             order = sorted(self._acquired, key=lambda one: (one.thread != me, not one.grant.held))
             mine = next(filter(self._forget, order), None)
             if mine is None:
@@ -390,7 +393,9 @@ class Lock(ToozLock):
         return True
 
     def _forget(self, acquired: _Acquired) -> bool:
-        """Return False if a signal's handler has released it meanwhile."""
+        """Stop tracking an acquisition. Return False if a signal handler has already released
+        it.
+        """
         try:
             self._acquired.remove(acquired)
         except ValueError:
@@ -406,7 +411,7 @@ class Lock(ToozLock):
 
 
 def _result(function: Callable[[], T]) -> Any:
-    """Return what has been done already in the form in which tooz expects it."""
+    """Call `function` now, and wrap its result or error in tooz's asynchronous result type."""
     future: Future[T] = Future()
     try:
         with _as_tooz_errors():

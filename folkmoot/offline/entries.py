@@ -41,7 +41,7 @@ def entry_in(batch: Batch, index: int) -> tuple[dict[str, object], list[object] 
 
 
 def describe_entry(batch: Batch, index: int, state: Multiplexer) -> dict[str, object]:
-    """Return the row of one entry, with its operation and the resource that it has in `state`.
+    """Return one entry's row, with its operation and its target resource, looked up in `state`.
 
     `resource_id` is None if the entry is not a command.
     """
@@ -59,7 +59,7 @@ def describe_entry(batch: Batch, index: int, state: Multiplexer) -> dict[str, ob
 
 
 def _id_of(reference: Any, index: int, state: Multiplexer) -> int:
-    """Return the ID of an entry's resource. A resource that it creates gets its index as ID."""
+    """Return the ID of an entry's resource. A new resource's ID is the creating entry's index."""
     if type(reference) is int:
         return reference
     row = state.query(0, [DIRECTORY, "find", [reference[0]]])

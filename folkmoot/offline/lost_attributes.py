@@ -95,7 +95,7 @@ def _hash(value: Any, seen: dict[int, tuple[int, object]], depth: int) -> int:
     if callable(value) or isinstance(value, ModuleType) or depth > _DEPTH_MAX:
         return 0
     if id(value) not in seen:
-        seen[id(value)] = 0, value  # for references to an enclosing object
+        seen[id(value)] = 0, value  # a placeholder, which stops the recursion in a cycle
         seen[id(value)] = _hash_contents(value, seen, depth + 1), value
     return seen[id(value)][0]
 

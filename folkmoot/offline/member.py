@@ -125,7 +125,9 @@ def _replay(reporter: Reporter, member: StoppedMember, replay: Replay) -> None:
             bar.update(batch.first_index - member.store.compaction.index)
     for warning in replay.warnings:
         reporter.notice(warning)
-    member.store.skip_lost_tail()  # so that even the smallest bump reuses no token
+    # Skip the indexes of any lost log tail, so that a restore reuses no fencing token, even with
+    # the smallest `bump`.
+    member.store.skip_lost_tail()
     deque(replay.apply(), maxlen=0)
     with reporter.progress("compacting", 0) as bar:
         bar.finish(replay.compact())
@@ -147,7 +149,7 @@ def stopped_member(
     """
     files = _open(config, directory)
     with closing(OverlayFiles(files, scratch)) as overlay:
-        overlay.lock()  # `LogStore.open` would lock too late for the change to the manifest
+        overlay.lock()  # lock now: the manifest is changed below, before the store is opened
         if trimmed:  # damage before the snapshot's end must not stop a rescue
             manifest.replace_manifest(overlay, replay_manifest(manifest.load_manifest(overlay)))
         yield _member(directory, LogStore(overlay, config.storage, None), config, machines)
@@ -181,9 +183,10 @@ def any_member(
 def earlier_members(
     config: NodeConfig, directory: Path, machines: Sequence[type[Machine]]
 ) -> dict[int, Callable[[], AbstractContextManager[StoppedMember]]]:
-    """Return a way to open the member at each of its snapshots, by their index, oldest first.
+    """Map each snapshot's log index, oldest first, to a function that opens the member from it.
 
-    Each is a copy in memory. The directory is not locked, so its server can run or start.
+    Each function opens a copy in memory. The directory is not locked, so its server can keep
+    running, or start.
     """
     files = _open(config, directory)
 

@@ -80,7 +80,9 @@ def recover_member(
             # The directory comes last, so its owner cannot enter it while its files change owner.
             keep_owner([*new.rglob("*"), new], old)
             on_built()
-            if not disk.CAN_MOVE_OPEN_FILES:  # a server that starts now makes the exchange fail
+            # Windows cannot rename the directory while the lock file is open. This is still safe: a
+            # server that starts now makes the exchange fail.
+            if not disk.CAN_MOVE_OPEN_FILES:
                 locked.close()
             old_data = _replace_directory(new, old) if to is None else old
     finally:

@@ -55,7 +55,9 @@ def cut_for_rescue(reporter: Reporter, member: StoppedMember, index: int) -> lis
 
 
 def _acknowledged_end(reporter: Reporter, member: StoppedMember, index: int) -> int:
-    """Return the first entry from which no write to a resource that broke at `index` succeeded."""
+    """Return the index before which writes to the resource that broke at `index` may have been
+    acknowledged. No write to it succeeded from that index on.
+    """
     votes = list(_votes(member.store, index))
     if not votes or any(fault.error == MARKED for _, fault in votes):
         return index
@@ -65,7 +67,8 @@ def _acknowledged_end(reporter: Reporter, member: StoppedMember, index: int) -> 
     if not (is_timeout or has_dissent):
         return restart
     verdict, members = _verdict(member, index)
-    # A member that succeeded may have stopped before it could vote. It never reports the timeout.
+    # A member that did not vote may have applied the entry successfully, and then stopped. Treat it
+    # like a member that reported success.
     if has_dissent or members - {node_id for node_id, _ in votes}:
         return verdict
     if len(members) == 1:
@@ -89,7 +92,8 @@ def _votes(store: LogStore, index: int) -> Iterator[tuple[int, Fault]]:
 
 
 def _verdict(member: StoppedMember, index: int) -> tuple[int, set[int]]:
-    """Return where a majority confirmed the fault at `index`, and who could apply it until then.
+    """Return the log index at which a majority confirmed the fault at `index`, and the IDs of the
+    members that could have applied the entry until then.
 
     The first result is `index` itself if no majority has confirmed a fault.
     """

@@ -174,7 +174,8 @@ def _build(
         with reporter.progress("writing", backup.table.size_bytes) as bar:
             bar.finish(write_directory(files, backup, content))
         _refuse_existing(directory)
-        if directory.is_dir():  # prepared for a service, and about to be replaced
+        # Keep the owner of an empty directory that was prepared for a service.
+        if directory.is_dir():
             keep_owner([*staging.rglob("*"), staging], directory)
         if not disk.CAN_MOVE_OPEN_FILES:
             files.close()

@@ -23,7 +23,7 @@ from folkmoot.offline.lost_attributes import attribute_hashes, lost_attributes
 
 
 class Trial(Replay):
-    """A replay that raises for every failure that is not on record, wherever it is in the log."""
+    """A replay that raises on any machine failure that the member has not already recorded."""
 
     @property
     def last_index(self) -> int:
@@ -33,7 +33,8 @@ class Trial(Replay):
     def _expect(self, reports: Reports) -> None:
         store = self._store
         earlier = [*store.applied.faults, *reports.reported(store.identity.node_id)]
-        # One more, for the entry with which `compact` examines a machine that cannot be saved.
+        # Include one index past the log's end: `compact` uses an extra entry to examine a machine
+        # whose state cannot be saved.
         self.state.expect(store.last_index + 1, earlier)
 
     def steps(self, singly_from: int | None = None) -> Iterator[Batch | None]:
@@ -57,10 +58,11 @@ class Trial(Replay):
         try:
             deque(self.compact(), maxlen=0)
             before = attribute_hashes(self.state)
-            del self.state  # or both states would be in memory
+            del self.state  # free the old state before restoring the new one
             deque(self.restore(), maxlen=0)
         except MachineFault as error:
-            error.fault = None  # it refers to the copy, so it cannot be quarantined
+            # The fault exists only in the copy, so it must not be offered for quarantine.
+            error.fault = None
             raise
         self.warnings += lost_attributes(before, self.state)
 

@@ -122,7 +122,10 @@ def _decode_report(line: bytes) -> dict[str, Any]:
 
 
 def _encode_error(error: BaseException) -> tuple[str, list[object], str]:
-    """Reduce an exception to a class that is not the application's, arguments and a traceback."""
+    """Return an exception's class name, arguments and traceback, for the parent process.
+
+    An application's exception class is replaced by a built-in or Folkmoot class.
+    """
     trace = "".join(traceback.format_exception(error))
     if isinstance(error, FolkmootError | MachineFault):
         kind = next(one for one in type(error).__mro__ if one.__module__.startswith("folkmoot."))

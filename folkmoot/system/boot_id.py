@@ -9,7 +9,7 @@ from pathlib import Path
 
 
 def boot_id() -> bytes:
-    """Return 16 bytes that change when the clock restarts, or none if the host does not tell.
+    """Return 16 bytes that change when `boot_clock` restarts, or b"" if the host has no boot ID.
 
     A container can shift the clock with a time namespace, so its offsets are part of the ID.
     """

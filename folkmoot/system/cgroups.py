@@ -13,7 +13,7 @@ _UNLIMITED_BYTES = 1 << 62
 
 class _Version(NamedTuple):
     controller: str
-    """Its name in /proc/self/cgroup, which is also its usual directory in /sys/fs/cgroup."""
+    """The controller's name in /proc/self/cgroup, and its usual directory in /sys/fs/cgroup."""
     limit_file: str
     usage_file: str
     stat_prefix: str
@@ -40,7 +40,7 @@ class MemoryGroups:
         self._mounts = [*_mounts(root), *usual]
 
     def free_bytes(self) -> Iterator[int]:
-        """Yield what each limit leaves. Cached files count as free."""
+        """Yield the bytes available under each memory limit. The page cache counts as available."""
         for line in read_text(self._membership).splitlines():
             controllers, _, path = line.partition(":")[2].partition(":")
             group = PurePosixPath(path)
@@ -52,7 +52,7 @@ class MemoryGroups:
 
 
 def _mounts(root: Path) -> Iterator[_Mount]:
-    """Yield the latest mount first, because it hides earlier ones."""
+    """Yield the cgroup mounts, the latest first, because a later mount hides earlier ones."""
     for line in reversed(read_text(root / "proc/self/mountinfo").splitlines()):
         place, _, source = line.partition(" - ")
         kind, options = source.partition(" ")[0], source.rpartition(" ")[2].split(",")
@@ -65,7 +65,7 @@ def _mounts(root: Path) -> Iterator[_Mount]:
 
 
 def _free_in(version: _Version, groups: list[Path]) -> Iterator[int]:
-    """`groups` are the process's own, then its ancestors."""
+    """Yield the bytes available in each limited group. `groups` starts with the innermost one."""
     is_innermost = True
     for group in groups:
         text = read_text(group / version.limit_file).strip()

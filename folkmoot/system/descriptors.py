@@ -1,7 +1,7 @@
-"""File descriptors: how many connections this process has room for.
+"""Computes how many connections fit within this process's file descriptor limit.
 
-Each connection takes one, and so do files of the log, links to members, and whatever else the
-process does. Where clients had taken the last ones the log could not go on, so some are kept.
+Client connections compete for descriptors with log files, peer connections and the rest of the
+process. Some are reserved, so that clients cannot prevent the log from opening a file.
 """
 
 from __future__ import annotations
@@ -15,13 +15,15 @@ if sys.platform != "win32":  # there, sockets do not count towards any such limi
 
 UNLIMITED = 1 << 31
 KEPT = 64
-"""Descriptors that accepted connections leave to everything else; of few, a quarter."""
+"""The number of descriptors that accepted connections may not use. Under a low limit, a quarter of
+the limit is reserved instead.
+"""
 _OPEN_MAX = 10_240
-"""What macOS accepts in place of its hard limit, which is infinite."""
+"""The soft limit to request on macOS, which rejects its own infinite hard limit as a value."""
 
 
 def raise_limit() -> None:
-    """Let this process open as many files as it may. For a program, not for a library."""
+    """Raise the soft descriptor limit as far as allowed. Library code must not call this."""
     if sys.platform != "win32":
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         for wanted in hard, max(soft, _OPEN_MAX):
@@ -31,7 +33,7 @@ def raise_limit() -> None:
 
 
 def room_for_links() -> int:
-    """Return how many more connections may be accepted, as things are now."""
+    """Return how many more connections fit without using the reserved descriptors (at least 1)."""
     limit = _limit()
     if limit == UNLIMITED:
         return limit
@@ -42,10 +44,10 @@ def room_for_links() -> int:
 
 
 def is_one_of_the_last(descriptor: int) -> bool:
-    """Whether a new descriptor takes from what is kept.
+    """Whether a new descriptor lies in the last half of the reserve.
 
-    A new one is the lowest number that is free, so all below it are in use. Half of what is kept
-    serves connections that are being refused, which takes a moment.
+    The system assigns the lowest free number, so all lower descriptors are in use. The first half
+    of the reserve is available to connections that stay open only until they are refused.
     """
     limit = _limit()
     return descriptor >= limit - _kept(limit) // 2

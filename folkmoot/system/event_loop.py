@@ -72,7 +72,8 @@ async def receive(sock: socket.socket, size_bytes_max: int) -> bytes:
 
 def waker(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> Callable[[], object]:
     """Return a function with which any thread makes the loop run `callback`. Calls may merge."""
-    if sys.platform == "linux" and hasattr(os, "eventfd"):  # a third faster than asyncio's way
+    # An eventfd is about a third faster than `call_soon_threadsafe`.
+    if sys.platform == "linux" and hasattr(os, "eventfd"):
         descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
 
         def woken() -> None:

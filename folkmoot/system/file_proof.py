@@ -18,14 +18,14 @@ from folkmoot.system.processes import at_fork
 PROOF_FILE = ".processes"
 """The subdirectory with the files. It is outside `.shared`, which users may delete."""
 _NEW_S = 60.0
-"""A younger file may be unlocked because its process has only just created it."""
+"""Cleanup skips proof files younger than this, because their process may be about to lock them."""
 
 
 class ProcessProof:
     """Proves that this process is running, until it exits, calls `exec` or releases the proof."""
 
     def __init__(self, root: str, secret_hash: bytes) -> None:
-        """Raises OSError if the directory does not allow it."""
+        """Create and lock the session's proof file. Raises OSError on failure."""
         with suppress(FileExistsError):
             os.mkdir(os.path.join(root, PROOF_FILE), 0o700)
         self._pid, self._path = os.getpid(), _path_of(root, secret_hash)
@@ -64,7 +64,9 @@ class ProofReader:
             self._remove_abandoned()
 
     def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
-        """Return those whose proofs are held, or None if that cannot be determined now."""
+        """Return the secret hashes whose proofs are held, or None if that cannot be determined
+        now.
+        """
         with suppress(OSError):
             found = {one for one in secret_hashes if _keep_if_held(_path_of(self._root, one))}
             if self._identity and os.path.samestat(self._identity, os.stat(self._root)):

@@ -1,17 +1,17 @@
-"""The memory that this process may still take, as far as the system says.
+"""Estimates how much more memory this process can allocate.
 
-Not pure: it reads /proc and /sys. `core/server/server.py` hands it to the replica, which asks once
-a second and every few MiB written (core/replica/space_monitor.py). It is the least of what these
-leave:
+Not pure: it reads /proc and /sys. `core/server/server.py` passes a `FreeMemory` to the replica,
+which calls it once a second and after every few MiB written (core/replica/space_monitor.py). The
+estimate starts from the smallest of these:
 
     the address space of the process    ulimit -v, less what is mapped
     each control group that it is in    its limit, less what is used apart from cached files
     the machine                         MemAvailable
 
-What the process itself has free is added (`Heap`). Python seldom gives back what was deleted, but
-uses it again: without this a server that was once low would stay so until it is restarted. As it
-may not fit what comes next, it counts for no more than the system leaves: so half of the reserve is
-never written away.
+When memory is low, the unused part of the process's own heap is added (`Heap`). Python reuses freed
+memory but seldom returns it to the system, so a server that was once low would otherwise stay low
+until it restarts. That memory may be too fragmented to use, so the addition is capped at the amount
+that the system has left. Writes thus always leave half of the reserve free.
 """
 
 from __future__ import annotations
@@ -28,18 +28,21 @@ from folkmoot.system.cgroups import MemoryGroups, read_text
 
 PAGE_BYTES = mmap.PAGESIZE
 PAUSE_FACTOR = 100
-"""Counting what the process has free takes at most one part in so many of the time: 15 ms for each
-150,000 gaps between what is in use."""
+"""After a heap measurement, the next one waits this many times as long as the measurement took.
+Measuring takes about 15 ms per 150,000 free chunks.
+"""
 
 NEW_FACTOR = 1.05
-"""Python's part of the heap is measured anew when it is this many times what it was."""
+"""`Heap` records a new peak when Python's part of the heap exceeds the last peak by this factor."""
 
 
 class FreeMemory:
-    """Answers how many more bytes this process may take; None where the system does not say."""
+    """A callable that returns how many more bytes this process can allocate, or None if unknown."""
 
     def __init__(self, plenty_bytes: int, root: Path = Path("/")) -> None:
-        """What the process itself has free is counted where the system leaves less than this."""
+        """The process's unused heap is counted only if the system has less than `plenty_bytes`
+        left.
+        """
         self._plenty_bytes = plenty_bytes
         self._proc = root / "proc"
         self._groups = MemoryGroups(root)
@@ -48,8 +51,8 @@ class FreeMemory:
         self._count_at = 0.0
 
     def __call__(self) -> int | None:
-        """Look. Costs a few reads of small files that the kernel makes up."""
-        if sys.platform != "linux":  # the others grow their swap space on demand
+        """Return the current estimate. This reads a few small files in /proc and /sys."""
+        if sys.platform != "linux":  # macOS and Windows grow their swap space on demand
             return None
         left = min(
             [*self._of_address_space(), *self._groups.free_bytes(), *self._of_machine()],
@@ -89,7 +92,7 @@ class FreeMemory:
 
 
 class _HeapInfo(ctypes.Structure):
-    """`struct mallinfo2` of glibc 2.33 and later; other C libraries say nothing."""
+    """`struct mallinfo2` of glibc 2.33 and later. With other C libraries, all fields stay 0."""
 
     _fields_ = tuple(
         (name, ctypes.c_size_t)
@@ -101,19 +104,20 @@ class _HeapInfo(ctypes.Structure):
 
 
 class Heap:
-    """Memory that this process has taken and does not use.
+    """Estimates the memory that this process has obtained from the system but is not using.
 
-    - The C library has what is larger than 512 bytes, and says how much of it is free.
-    - Python has the rest, and says only how many blocks are in use: where they are fewer than when
-      it had taken the most, the others are free. If that is wrong it soon takes more than it ever
-      had, and is measured anew.
+    - The C library allocates objects larger than 512 bytes, and reports its free bytes.
+    - Python allocates the smaller objects, and reports only the number of blocks in use.
+
+    Python's free bytes are estimated from how far that number has fallen since its heap last
+    peaked. If the estimate is too high, the heap soon grows to a new peak, which corrects it.
     """
 
     def __init__(self) -> None:
         self._most_bytes = self._most_blocks = 0
 
     def free(self, private_bytes: int) -> int:
-        """Count it; `private_bytes` are those that the process has in memory for itself alone."""
+        """Return the unused bytes. `private_bytes` is the process's resident, unshared memory."""
         look = _heap_info()
         info = _HeapInfo() if look is None else look()
         return int(info.fordblks) + self._free_of_python(

@@ -29,7 +29,10 @@ def usage() -> dict[str, float | None]:
 
 
 def trim_heap(peak_bytes_max: int) -> bool:
-    """Have glibc release free pages, unless the process was ever larger. Return whether it did."""
+    """Ask glibc to return free pages to the system, and return whether it released any.
+
+    Does nothing if the process's peak resident size exceeds `peak_bytes_max`.
+    """
     if sys.platform == "linux":
         import ctypes
         import resource
@@ -41,7 +44,7 @@ def trim_heap(peak_bytes_max: int) -> bool:
 
 
 def _may_swap() -> bool:
-    """False if the control group forbids it, as systemd's MemorySwapMax=0 does."""
+    """Whether the control group allows swapping. systemd's MemorySwapMax=0 forbids it."""
     with suppress(OSError, ValueError):
         group = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
         return Path("/sys/fs/cgroup", group, "memory.swap.max").read_text().strip() != "0"

@@ -128,7 +128,10 @@ def unlock_bytes(descriptor: int) -> None:
 
 
 def locked_range(descriptor: int, start: int, count: int) -> range | None:
-    """Return the bytes of any one lock that overlaps these. One without an end is empty."""
+    """Return the range of one lock that overlaps the given bytes, or None if there is none.
+
+    A lock that extends indefinitely is returned as an empty range.
+    """
     kind, _, byte, length, _ = _byte_request(descriptor, _F_OFD_GETLK, _F_WRLCK, start, count)
     return None if kind == _F_UNLCK else range(byte, byte + length)
 

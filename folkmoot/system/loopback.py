@@ -28,7 +28,9 @@ from folkmoot.system.socket_options import forbid_rebinding
 
 HANDSHAKE_TIMEOUT_S = 10.0
 HANDSHAKES_MAX = 128
-"""Beyond this many, the oldest is dropped, so that idle connections cannot lock the owner out."""
+"""The maximum number of pending handshakes. At the limit, the oldest is dropped, so that idle
+connections cannot lock the owner out.
+"""
 
 _HOST = "127.0.0.1"
 _BYTES = 32

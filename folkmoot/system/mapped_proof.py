@@ -35,7 +35,7 @@ class ProcessProof:
     """Proves that this process is running, until it exits, calls `exec` or releases the proof."""
 
     def __init__(self, root: str, secret_hash: bytes) -> None:
-        """Raises OSError if the system or the directory does not allow it."""
+        """Take the session's locks. Raises OSError if the system or the directory prevents that."""
         self._pid = os.getpid()
         self._address: int | None = None
         self._file: int | None = None
@@ -55,8 +55,8 @@ class ProcessProof:
             recorded = start + _offset_of(file)
         finally:
             os.close(file)
-        # The probe alone could be misled by a child that another thread has just forked, whose
-        # copy of the descriptor keeps the lock until it calls `exec`.
+        # Test for overlayfs explicitly, because `_is_visible` can be misled: a child that another
+        # thread has just forked keeps the lock through its descriptor until it calls `exec`.
         if volumes.file_system(root) == "overlay" or not _is_visible(directory, start):
             self._file = _open_locked(directory, start)
             recorded = start + _offset_of(self._file)
@@ -92,7 +92,9 @@ class ProofReader:
             self._identity = os.stat(root)
 
     def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
-        """Return those whose proofs are held, or None if that cannot be determined now."""
+        """Return the secret hashes whose proofs are held, or None if that cannot be determined
+        now.
+        """
         with suppress(OSError), ExitStack() as stack:
             directory = locks.open_for_byte_locks(self._root)
             stack.callback(os.close, directory)
@@ -105,7 +107,8 @@ class ProofReader:
 def _is_held(directory: int, file: int | None, start: int) -> bool:
     if file is not None and _locked_byte(file, start) is not None:
         return True
-    # A fork may have inherited this lock, so it counts only if it names another file.
+    # A fork may have inherited the lock on the directory. That lock therefore counts only if the
+    # proof file that it records was deleted or replaced.
     recorded = _locked_byte(directory, start)
     return recorded is not None and (file is None or recorded != start + _offset_of(file))
 

@@ -123,9 +123,9 @@ def approximate_access(old: Path, new: Path, descriptor: int) -> None:
     with suppress(OSError):
         os.fchown(descriptor, -1, found.st_gid)
     if os.fstat(descriptor).st_gid != found.st_gid:
-        mode &= 0o707 | mode << 3  # our group gets no more than everybody has
+        mode &= 0o707 | mode << 3  # the new group gets no more access than other users
     os.fchmod(descriptor, mode)
-    with suppress(OSError):  # only root may
+    with suppress(OSError):  # only root can change a file's owner
         os.fchown(descriptor, found.st_uid, -1)
 
 
@@ -144,7 +144,8 @@ def permission_advice(denied: Path, root: Path) -> str:
     problem = f"{nearest} belongs to uid {owner}, and this process runs as uid {me}"
     if is_inside:
         return f"{problem}: run as that user, or run `chown -R {me} {where}` as root"
-    if not os.access(nearest, os.X_OK, effective_ids=True):  # `root` may exist, and be in use
+    # The directory `root` may already exist out of sight, so do not advise creating it.
+    if not os.access(nearest, os.X_OK, effective_ids=True):
         return f"{problem}: run as that user, or give uid {me} access to {nearest}"
     create = f"install -d -o {me} {shlex.quote(str(root))}"
     return f"{problem}: run as that user, or create the directory with `{create}` as root"

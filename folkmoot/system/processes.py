@@ -183,7 +183,8 @@ def is_running(pid: int) -> bool:
 
         return bool(psutil.pid_exists(pid))
     with suppress(OSError), open(f"/proc/{pid}/status", "rb") as status:
-        if b"\nState:\tZ" in status.read():  # a container's init may be slow to reap it
+        # A zombie has exited, although a container's init may be slow to reap it.
+        if b"\nState:\tZ" in status.read():
             return False
     try:
         with suppress(PermissionError):

@@ -14,12 +14,14 @@ import sys
 from folkmoot.system import disk, locks
 
 REMEDY = "stop all processes that have the directory open before starting any"
-"""Ends the error of a server that receipts keep from starting. Clients recognize it by this."""
+"""The end of the error message of a server that refuses to start because of outstanding receipts.
+Clients recognize the error by this text.
+"""
 _DESCRIPTOR_BYTES = 4
 
 
 class ReceiptIssuer:
-    """Owns the lock on one file, and raises its number."""
+    """Holds the receipt lock on one file, and extends the lock to increase the receipt's number."""
 
     def __init__(self, path: str) -> None:
         """Raises OSError unless the system and the file system support receipts."""
@@ -33,18 +35,22 @@ class ReceiptIssuer:
             raise
 
     def raise_to(self, number: int) -> None:
-        """Raise the number of all copies at once. Raises OSError."""
+        """Increase the receipt's number, also for all processes that hold a copy. Raises
+        OSError.
+        """
         if self._descriptor < 0:
             raise OSError(errno.EBADF, "the issuer is closed")
         locks.lock_bytes(self._descriptor, 0, number + 1)
 
     def send(self, sock: socket.socket) -> None:
-        """Send a copy as the first byte of a new connection. Raises OSError."""
+        """Send the receipt's descriptor with the first byte of a new connection. Raises OSError."""
         if sys.platform == "linux":
             socket.send_fds(sock, [b"\0"], [self._descriptor])
 
     def close(self) -> None:
-        """Close this copy. It must not unlock, which would end the others too."""
+        """Close the descriptor without unlocking, which would also end other processes'
+        receipts.
+        """
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
 

@@ -14,17 +14,17 @@ _CLOSE_WAIT = 8
 
 
 def set_options(sock: socket.socket, silence_max_s: float) -> None:
-    """Send small frames at once, and notice that the other side confirms nothing any more.
+    """Disable Nagle's algorithm, and time out if data is unacknowledged for `silence_max_s`.
 
-    Where nothing is sent there is nothing to confirm, so a quiet connection is probed: one to a
-    machine that has vanished ends after about four times `silence_max_s`.
+    An idle connection has no data to acknowledge, so it gets keep-alive probes. If its peer has
+    vanished, it ends after about four times `silence_max_s`.
     """
     silence = max(round(silence_max_s), 1)
     options = {
         "TCP_NODELAY": 1,
         "TCP_USER_TIMEOUT": max(int(silence_max_s * 1000), 1),
         "TCP_KEEPIDLE": 3 * silence,
-        "TCP_KEEPALIVE": 3 * silence,  # the same on macOS
+        "TCP_KEEPALIVE": 3 * silence,  # the macOS name for TCP_KEEPIDLE
         "TCP_KEEPINTVL": silence,
         "TCP_KEEPCNT": 2,
     }
@@ -37,7 +37,7 @@ def set_options(sock: socket.socket, silence_max_s: float) -> None:
 
 def allow_rebinding(sock: socket.socket) -> None:
     """Let the socket bind a port despite recently closed connections, as Windows always does."""
-    if sys.platform != "win32":  # there, the option would let it take the port of a listener
+    if sys.platform != "win32":  # on Windows, the option allows taking over a listener's port
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 

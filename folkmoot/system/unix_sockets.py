@@ -24,7 +24,8 @@ def connect(path: str) -> socket.socket:
         check_peer(sock)
     except BaseException as error:
         sock.close()
-        if isinstance(error, OSError) and error.errno == errno.ENOTSOCK:  # macOS; left by Windows
+        # MacOS reports this for a regular file, such as one that a server on Windows left.
+        if isinstance(error, OSError) and error.errno == errno.ENOTSOCK:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "not a socket", path) from None
         raise
     return sock

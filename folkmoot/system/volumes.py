@@ -22,7 +22,9 @@ _HOST_FOLDERS = frozenset(
 DOUBTFUL = _NETWORK | _MACOS_REMOTE | _HOST_FOLDERS
 """File systems whose locks may not exclude, or whose syncs may not reach the disk."""
 UNSHAREABLE = frozenset[str]() if sys.platform == "darwin" else _NETWORK
-"""Those that `shared://` refuses. On macOS, released versions accept them all."""
+"""The file systems that `shared://` refuses. On macOS there are none, because earlier releases
+accepted them all there.
+"""
 
 
 def file_system(path: str | os.PathLike[str]) -> str:

@@ -31,7 +31,10 @@ _MESSAGE_BYTES_MAX = 4 << 20
 
 
 class _ForeignChannel(UsageError, AssertionError):
-    """Also an AssertionError, which is what `channels_redis` raises."""
+    """Raised on receiving from another process's channel.
+
+    It is also an AssertionError, which is what `channels_redis` raises.
+    """
 
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
@@ -90,11 +93,15 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         )
         self._bridge = Bridge(cluster, timeout)
         if found and self._bridge.cluster.is_embedded and found == find_url():
-            self._bridge = Bridge(django.cluster(), timeout)  # a directory opens only once
+            # Reuse Django's cluster, because an embedded directory can be opened only once.
+            self._bridge = Bridge(django.cluster(), timeout)
         self._routers: dict[Cluster, Router] = {}
 
     def _router(self, cluster: Cluster) -> Router:
-        """Return the state for a cluster, in its loop. Each fork and isolated test has its own."""
+        """Return the cluster's `Router`. Call this in the cluster's event loop.
+
+        Each fork and each isolated test has its own cluster, and therefore its own router.
+        """
         if cluster not in self._routers:
             for closed in [one for one in self._routers if one.state is ConnectionState.CLOSED]:
                 del self._routers[closed]
@@ -205,7 +212,7 @@ def _encode(message: object) -> bytes:
             "split it, or send a reference to the data"
         )
     try:
-        _decode(data)  # or the error would end each consumer that receives it
+        _decode(data)  # fail in the sender, or the error would end every receiving consumer
     except TypeError as error:
         raise TypeError(f"a channel message needs strings as dict keys: {error}") from None
     return data

@@ -40,7 +40,7 @@ class Buffers:
         return full
 
     async def get(self, channel: str) -> bytes:
-        """Wait for a message. It is removed only in the step that returns it."""
+        """Wait for a message, and remove it. A cancelled call removes nothing."""
         while True:
             with self._lock:
                 if (data := self._pop(channel)) is not None:

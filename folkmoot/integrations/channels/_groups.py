@@ -22,7 +22,7 @@ class Groups:
         self._members: dict[str, dict[str, float]] = {}
         """Each group's channels with their deadlines, earliest first."""
         self._routes: dict[str, bool] = {}
-        """The groups that may have a route, and whether that is certain."""
+        """The groups that may have a route in the cluster. True means that it is known to exist."""
         self._lost_sessions = 0
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -50,7 +50,8 @@ class Groups:
         return members
 
     def note_lost_session(self) -> None:
-        self._lost_sessions += 1  # new keys, because the old session may still own the others
+        # Switch to new route keys, because the lost session may still own the old ones.
+        self._lost_sessions += 1
         self._routes = {}
 
     async def update(self, group: str) -> None:

@@ -32,7 +32,7 @@ from folkmoot.integrations.channels._store import (
 
 SWEEP_S = 5.0
 _TASKS: set[asyncio.Task[None]] = set()
-"""asyncio keeps only weak references."""
+"""Keeps the inbox tasks alive, because asyncio holds only weak references to tasks."""
 
 
 class Inbox:
@@ -109,14 +109,18 @@ class Inbox:
             async for item in items:
                 if isinstance(item, Resync):
                     await self._recover(item.snapshot)
-                self._position = item.revision  # first, so that a malformed one is not read again
+                # Advance before handling the item, so that a malformed one is not read again.
+                self._position = item.revision
                 self._advanced.set()
                 self._advanced.clear()
                 if not isinstance(item, Resync):
                     self._handle(item.value)
 
     async def _recover(self, gap: Gap) -> None:
-        """Carry out the requests in a gap. Messages may expire, but `group_discard` must not."""
+        """Carry out the requests that the subscription missed, from their copies in a map.
+
+        Messages may be lost in a gap, but a request such as `group_discard` must not be.
+        """
         logger.warning(
             "the channel layer may have missed messages, because this process was paused, "
             "disconnected or too slow"
@@ -129,7 +133,8 @@ class Inbox:
     def _handle(self, value: Any) -> None:
         match value:
             case ["message", id, deadline, data, size, target]:
-                if len(data := self._earlier_parts(id) + data) == size:  # else some were in a gap
+                # Drop the message if some of its parts were missed.
+                if len(data := self._earlier_parts(id) + data) == size:
                     self._deliver(target, Letter(deadline, data))
             case ["part", id, deadline, data]:
                 self._parts[id] = Letter(deadline, self._earlier_parts(id) + data)

@@ -45,7 +45,9 @@ class NamedChannels:
         await self._write(channel, key, letter)
         if await messages.size() <= capacity or key in await messages.keys(limit=capacity):
             return True
-        return await self._take(channel, key) is None  # concurrent senders took the last places
+        # Concurrent senders filled the channel, so withdraw the message. If it is already gone, the
+        # send counts as successful.
+        return await self._take(channel, key) is None
 
     async def wait(self, channel: str) -> None:
         """Wait until the map has a message."""

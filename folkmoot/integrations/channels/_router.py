@@ -24,11 +24,11 @@ class Router:
         self.named = NamedChannels(store)
         self._store, self._settings = store, store.settings
         self._changes: dict[str, dict[str, asyncio.Event]] = {}
-        """The end of the latest change that is in progress, by group and channel."""
+        """By group and channel: an event that is set when the latest membership change finishes."""
 
     @asynccontextmanager
     async def changing(self, group: str, channel: str) -> AsyncIterator[None]:
-        """Enclose a change of a membership, which follows the earlier ones."""
+        """Run the block after all earlier changes to this channel's membership in the group."""
         changes = self._changes.setdefault(group, {})
         earlier = changes.get(channel)
         ended = changes[channel] = asyncio.Event()
@@ -45,8 +45,9 @@ class Router:
 
     @asynccontextmanager
     async def leaving(self, group: str, channel: str) -> AsyncIterator[None]:
-        """Enclose `discard()`, and end a membership in this process even if that fails or is not
-        reached. A consumer that disconnects during an outage does not try again.
+        """Like `changing`, for `discard()`. If the block fails, still end the local membership.
+
+        A consumer that disconnects during an outage never retries its `group_discard()`.
         """
         try:
             async with self.changing(group, channel):
@@ -67,9 +68,10 @@ class Router:
         return True
 
     async def broadcast(self, group: str, data: bytes) -> None:
-        """Send to a group's recent processes while its routes are read, and then to the others.
+        """Send a message to every member of a group.
 
-        A process that no longer has members ignores the message.
+        Processes that recently had members get it at once, while the current routes are being read.
+        The remaining routes follow. A process that no longer has members ignores the message.
         """
         for change in [*self._changes.get(group, {}).values()]:
             await change.wait()
@@ -122,7 +124,8 @@ class Router:
         key = await self._request(process, "flush")
         while await requests.contains(key):
             if not await topic.subscribers():
-                await requests.touch(key, self._settings.expiry_s)  # it has probably ended
+                # The process has probably exited, so let the request expire.
+                await requests.touch(key, self._settings.expiry_s)
                 return
             await asyncio.sleep(FLUSH_POLL_S)
 

@@ -36,7 +36,9 @@ TEMPORARY = (
 RETRY_S = 1.0
 KEEP_S = 1.0
 GROUP_MAPS = 16
-"""A session can own 10,000 keys of each map, and needs one for each of its groups."""
+"""The number of maps over which routes are sharded. A session can own 10,000 keys per map, and
+needs one key for each of its groups.
+"""
 PART_BYTES = 256 << 10
 CONCURRENCY = 256
 WARN_EVERY_S = 60.0
@@ -123,7 +125,11 @@ class Store:
         self._recent: dict[str, Any] = {}
 
     def _keep(self, key: str, proxy: P) -> P:
-        """Keep a resource open briefly. Closing costs a write, but an open one is never removed."""
+        """Cache a proxy or a group's routes for up to `KEEP_S`.
+
+        Closing a resource costs a write, so it pays to keep its proxy. The time is short because
+        the cluster never removes a resource that is open.
+        """
         if not self._recent:
             asyncio.get_running_loop().call_later(KEEP_S, self._recent.clear)
         self._recent[key] = proxy

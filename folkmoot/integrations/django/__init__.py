@@ -121,7 +121,7 @@ class FencedTransaction:
         Raises:
             UsageError: The function is async, or a call returns a generator.
         """
-        from asgiref.sync import iscoroutinefunction  # it knows class-based views, too
+        from asgiref.sync import iscoroutinefunction  # also recognizes async class-based views
 
         if iscoroutinefunction(function):
             raise UsageError(
@@ -145,7 +145,7 @@ def _locked_and_fenced(
     from django.db.transaction import atomic, on_commit
 
     def give_back() -> None:
-        with suppress(LockLost):  # it is committed: the next holder has found it done
+        with suppress(LockLost):  # the transaction has committed, so a lost lock is harmless
             locked.close()
 
     connection = connections[using or "default"]
@@ -157,6 +157,8 @@ def _locked_and_fenced(
     with ExitStack() as locked:
         held = locked.enter_context(cluster().lock(name).hold(timeout=timeout))
         with atomic(using, durable=True):
-            on_commit(give_back, using)  # the first hook: a loss must not interrupt the others
+            # Release the lock in the first commit hook, so that losing it cannot interrupt the
+            # application's hooks.
+            on_commit(give_back, using)
             sql.fence(connection, name, held)
             yield held

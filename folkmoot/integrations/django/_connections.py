@@ -1,4 +1,4 @@
-"""Gives each call of a job, campaign function or callback a request's connection handling.
+"""Recycles Django's database connections around each job, campaign function and callback.
 
 Django closes broken and expired database connections when a request starts and ends. A thread that
 serves no requests would keep a dropped connection forever, and never return one to the pool.

@@ -1,4 +1,4 @@
-"""What Django needs to know of the app."""
+"""The Django application configuration."""
 
 from django.apps import AppConfig
 
@@ -6,7 +6,7 @@ from folkmoot.integrations._url import prepare_django_tests
 from folkmoot.integrations.django._connections import install
 
 prepare_django_tests()  # before any app's models or `ready()` can use the real store
-install()  # before `ready()`, because an earlier app may start a worker in its own
+install()  # at import time, because an earlier app's `ready()` may already start a worker
 
 
 class FolkmootConfig(AppConfig):

@@ -2,8 +2,9 @@
 
     python manage.py runleader scheduler run_jobs --every 60
 
-Start it on every machine. One of them runs the command, as a process of its own, which is ended
-when the leadership is lost; then the next one does. It is `folkmoot elect` with Django's settings.
+Start it on every machine. The elected leader runs the command in a child process. If it loses the
+leadership, the child is terminated and the next leader starts the command. This is `folkmoot
+elect`, configured from Django's settings.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ class Command(BaseCommand):
     help = "Run a management command on one machine at a time, of all that start this."
 
     def add_arguments(self, parser: Any) -> None:
-        """Take a name, and a command with all that belongs to it."""
+        """Declare the election name, followed by the command and its arguments."""
         parser.add_argument("name", help="the election: the same on all machines")
         parser.add_argument("command", nargs=argparse.REMAINDER, help="the command to run")
 
     def handle(self, *, name: str, command: list[str], **options: Any) -> None:
-        """Become `folkmoot elect`."""
+        """Replace this process with `folkmoot elect`."""
         if not command:
             self.stderr.write("Which command? As in: manage.py runleader scheduler run_jobs")
             sys.exit(2)
@@ -49,4 +50,4 @@ class Command(BaseCommand):
         is_module = sys.argv[0] == django.__path__[0] + os.sep + "__main__.py"
         manage = [sys.executable, *(("-m", "django") if is_module else sys.argv[:1]), *command]
         arguments = [sys.executable, "-m", "folkmoot", "elect", name, "--", *manage]
-        os.execve(sys.executable, arguments, environment)  # noqa: S606 - none is wanted
+        os.execve(sys.executable, arguments, environment)  # noqa: S606 - no shell is needed
