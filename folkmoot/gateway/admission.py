@@ -105,7 +105,7 @@ class Admission:
 
 
 def _combined(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    """Return the headers by name. A list may be split over several lines."""
+    """Return the headers by name, joining the values of any repeated list-valued header."""
     headers = dict(pairs)
     if len(headers) < len(pairs):
         for name, separator in _LISTS.items():

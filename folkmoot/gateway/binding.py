@@ -27,16 +27,17 @@ _PRECONDITIONS = frozenset({b"if-match", b"if-none-match"})
 _EMPTY_BODY = re.compile(rb"(?:\xef\xbb\xbf)?\s*(?:(?:\{\s*\}|null)\s*)?")
 """What some HTTP libraries send for a request without a body."""
 _ESCAPES = {",": "", ",.": ".", ",..": ".."}
-"""HTTP clients remove "." and ".." from paths, even if they are percent-encoded.
+"""The escapes for the path segments "", "." and "..".
 
-An empty segment is usually an unset variable, so the empty key needs an escape too.
+HTTP clients remove "." and ".." from paths, even if they are percent-encoded. An empty segment
+usually comes from an unset variable, so the empty key needs an escape too.
 """
 _EXPECTED = {
     "fence": "a grant's `fence` field, such as 12.41 (not its `token` or `id`)",
     "if_match": "a list of ETags, or *",
     "last_event_id": "the `id` of an event",
 }
-"""What the parameters that have a pattern accept."""
+"""For error messages: a description of the expected format of each parameter that has a pattern."""
 _SECRET = frozenset({"id", "lease"})
 """Parameters that take a lease's ID, which no message may repeat."""
 

@@ -23,7 +23,8 @@ from folkmoot.kit import Proxy
 P = TypeVar("P", bound=Proxy)
 
 _OPEN_RESOURCES_MAX = 256
-# The cluster name must not be empty: it is what keeps a client from presenting a certificate.
+# A token is CLUSTER:SECRET. Require the cluster name, because without one the client would
+# authenticate with the gateway's own certificate.
 _BEARER = re.compile(r"bearer +([\w.@-]{1,100}:[!-~]{1,200})", re.ASCII | re.IGNORECASE)
 _MISSING = "send `Authorization: Bearer TOKEN`, from `folkmoot token issue`"
 _MALFORMED = (
@@ -34,7 +35,9 @@ _REJECTED = "the token is invalid, expired or revoked: get one with `folkmoot to
 
 
 class Client:
-    """A session, and what its callers are using."""
+    """One session with the cluster, and the quotas and open resources of the callers that share
+    it.
+    """
 
     def __init__(self, cluster: folkmoot.Cluster, quotas: Iterable[Quota]) -> None:
         self.cluster = cluster
@@ -50,7 +53,7 @@ class Client:
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has stopped for good, as after a revocation."""
+        """Whether the client has closed permanently, for example because its token was revoked."""
         return self.cluster.state is ConnectionState.CLOSED
 
     async def wait_connected(self, patience_s: float) -> None:
@@ -69,7 +72,7 @@ class Client:
 
 
 class ClientPool:
-    """Opens and closes clients. A token gets a place only after the cluster has accepted it."""
+    """Opens and closes clients. A token enters the pool only after the cluster has accepted it."""
 
     def __init__(self, settings: Settings) -> None:
         is_remote = with_scheme(settings.url).startswith((SCHEME, SECURE_SCHEME))
@@ -91,7 +94,7 @@ class ClientPool:
 
     @property
     def has_failed(self) -> bool:
-        """Whether only a restart can help."""
+        """Whether the gateway's only client has closed, so that the gateway needs a restart."""
         return not self.needs_token and self._clients[""].is_closed
 
     @property
@@ -129,7 +132,11 @@ class ClientPool:
         await asyncio.gather(*(one.cluster.close() for one in self._clients.values()))
 
     async def client_for(self, authorization: str, patience_s: float | None = None) -> Client:
-        """Return the client for an Authorization header. Count the request before any await."""
+        """Return the client for an Authorization header.
+
+        The caller must increment `client.requests` before its next await, or the client could be
+        evicted as idle.
+        """
         if not self.needs_token:
             return self._clients[""]
         if not (match := _BEARER.fullmatch(authorization)):
@@ -206,7 +213,8 @@ class ClientPool:
         config = attrs.evolve(
             base,
             name="gateway " + (base.name or f"{socket.gethostname()}:{os.getpid()}"),
-            # It owns no grants, so a long timeout only lets requests outlast an outage.
+            # Grants belong to leases, not to this session. A long session timeout thus delays no
+            # release, and lets requests survive an outage.
             session_timeout_s=settings.max_ttl_s / (1 - base.drift_margin),
             operation_timeout_s=settings.timeout_s,
             tls=attrs.evolve(base.tls, token=token, token_file=""),

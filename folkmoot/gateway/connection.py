@@ -1,7 +1,7 @@
-"""What uvicorn's connections lack.
+"""Extends uvicorn's HTTP connections with limits and with support for unusual clients.
 
-That is limits on their number, header size, slow senders, stalled readers and pipelining, and
-support for clients that half-close or use HTTP/1.0.
+The limits cover the number of connections, header size, slow senders, stalled readers and
+pipelining. Clients may half-close, or use HTTP/1.0.
 """
 
 import asyncio
@@ -61,7 +61,10 @@ class Connection(HttpToolsProtocol):
             self._disconnected.set_result(None)
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """Stay open for the response. Waits end, because the caller may have gone altogether."""
+        """Handle a half-close: end any waits, since the caller may be gone altogether.
+
+        Returns True to keep a plain HTTP connection open for a pending response.
+        """
         self._disconnected.set_result(None)
         is_complete = self._receiving_since is None
         return self._unanswered > 0 and is_complete and self.scheme == "http"
@@ -124,7 +127,9 @@ class Connection(HttpToolsProtocol):
         self._receiving_since, self._header_bytes = None, 0
         self._unanswered += 1
         super().on_message_complete()
-        if self._unanswered == 0:  # uvicorn's idle timer does not survive a discarded body
+        # The response was sent before the body arrived, and reading the body stopped uvicorn's idle
+        # timer. Let `_check` time out the connection instead.
+        if self._unanswered == 0:
             self._receiving_since = time.monotonic()
 
     def on_response_complete(self) -> None:
@@ -157,7 +162,8 @@ class Connection(HttpToolsProtocol):
         self.transport.abort()
 
     def _refuse(self, problem: Problem) -> None:
-        # "Not applied" must not be mistaken for the response to an earlier request.
+        # Send the error only if no response is pending. Otherwise the caller could take its "not
+        # applied" for the response to an earlier request.
         if self._unanswered == 0 and not self.transport.is_closing():
             response = problem.response()
             headers = b"".join(b"%s: %s\r\n" % header for header in response.raw_headers)

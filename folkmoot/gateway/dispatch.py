@@ -23,7 +23,7 @@ logger = loggers.gateway
 
 
 class Dispatcher:
-    """A handler returns a JSON document, a `Response`, or None for status 204."""
+    """Routes requests to handlers, which return JSON data, a `Response`, or None for status 204."""
 
     def __init__(self, routes: Iterable[BaseRoute]) -> None:
         self._routes = [
@@ -70,7 +70,7 @@ def _is_stream(route: Route) -> bool:
 
 
 def _methods(route: Route) -> list[str]:
-    """Every GET but a stream also serves HEAD, for which uvicorn omits the body."""
+    """Return a route's methods, adding HEAD to a non-streaming GET. uvicorn omits the body."""
     methods = list(route.methods or ())
     if "GET" in methods and not _is_stream(route):
         methods.append("HEAD")

@@ -28,7 +28,7 @@ IDLE_FEEDS_MAX = 256
 FEED_BYTES_MAX = 1 << 20
 TOTAL_BYTES = 32 << 20
 BURST_BYTES = 64 << 20
-"""What all feeds together keep for connected readers, beyond their histories."""
+"""The total bytes that all feeds may keep for slow connected readers, beyond their histories."""
 _CHUNK_BYTES = 16 << 10
 
 Data = dict[str, object]
@@ -83,7 +83,9 @@ class HistorySource(Source):
     """A watch whose past changes the servers may have kept."""
 
     read_history: Callable[[int, int], Awaitable[tuple[list[Any], int | None]]]
-    """Returns changes after a position, and the revision that they reach unless a gap follows."""
+    """Returns the changes after a (revision, ordinal) position, and the revision up to which they
+    are complete. That revision is None if a gap follows them.
+    """
 
     async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
         """Return a page of the history, or a `resync` if it lacks the reader's next change."""
@@ -138,7 +140,7 @@ class Feed:
         return self._task is None or self._task.done()
 
     def close(self) -> None:
-        """Stop the watch. A cancelled task's traceback refers to this feed, so it is not kept."""
+        """Stop the watch, and drop its task, whose traceback would keep this feed alive."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -164,7 +166,7 @@ class Feed:
             await self._wait()
         has_begun = False
         while True:
-            # An ID from the future may predate a restore, so it is not trusted either.
+            # Also catch up if the position is ahead of the feed: it may be from before a restore.
             if position is None or not self._floor <= position <= Position(self._known_revision):
                 position, chunk = await self._source.catch_up(position)
                 self._known_revision = max(self._known_revision, position.revision)
@@ -182,7 +184,8 @@ class Feed:
 
     async def _wait(self) -> None:
         if isinstance(self._error, folkmoot.FolkmootError):
-            raise copy(self._error)  # a traceback on the stored one would keep this feed alive
+            # Raise a copy, because a traceback on the stored error would keep this feed alive.
+            raise copy(self._error)
         if self._error is not None:
             raise self._error
         await self._changed.wait()

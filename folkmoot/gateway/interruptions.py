@@ -16,7 +16,7 @@ _PAUSE_S = 0.002
 
 
 class Interruptions:
-    """The blocks of one gateway that can be interrupted."""
+    """Tracks the gateway's running waits and streams, so that it can cancel them."""
 
     def __init__(self) -> None:
         self.is_stopping = False
@@ -26,7 +26,10 @@ class Interruptions:
 
     @contextmanager
     def scope(self, disconnected: asyncio.Future[None]) -> Iterator[anyio.CancelScope]:
-        """Run a block in a cancel scope. Neither cause may have occurred yet."""
+        """Run a block that is cancelled when the caller disconnects or the gateway stops.
+
+        Check first that neither has happened already.
+        """
 
         def abandon(_: object) -> None:
             self._abandoned.append(scope)

@@ -27,9 +27,13 @@ G = TypeVar("G", bound=folkmoot.Grant)
 
 DEFAULT_TTL_S = 10.0
 _WAITING_TTL_MIN_S = 1.0
-"""The shortest renewal for a waiter. Less would flood the log, and a pause would cost its place."""
+"""The minimum TTL with which a waiter's lease is renewed. Shorter renewals would flood the log, and
+a brief pause would cost the waiter its place.
+"""
 _STALE_SHARE = 0.05
-"""An acquisition that takes more than this part of the TTL gets a fresh validity."""
+"""If an acquisition takes more than this fraction of the TTL, the lease's validity is refreshed
+before the response.
+"""
 _CLOCK_DRIFT = 0.001
 """The tolerated difference between the rates of the caller's clock and ours."""
 
@@ -72,7 +76,7 @@ class Acquisition(Generic[S]):
     detach: Callable[[S, folkmoot.Lease, float | None], DetachedGrant]
 
     async def run(self) -> tuple[S, Leased]:
-        """Wait for it, and hand it over to the caller."""
+        """Wait for the grant, and return it with the ID and validity for the HTTP response."""
         call, options, began = self.call, self.options, time.monotonic()
         ttl_s = None
         with call.client.waiters.hold(options.wait_s > 0), call.interruptible():
@@ -86,13 +90,16 @@ class Acquisition(Generic[S]):
             grant = self.detach(subject, lease, ttl_s)
         if time.monotonic() - began > _STALE_SHARE * lease.ttl:
             await self._refresh(grant)
-        if call.disconnected.done() and not options.is_repeatable:  # it will never learn the ID
+        # The caller can never learn the grant's ID, so nobody else would release it.
+        if call.disconnected.done() and not options.is_repeatable:
             await grant.release()
             raise call.interruption()
         return subject, {"id": grant.id, **validity(call, lease, ttl_s)}
 
     async def _with_own_lease(self, ttl_s: float) -> tuple[folkmoot.Lease, S]:
-        """If the lease lapses first, as in an outage, continue with another."""
+        """Acquire under a new lease. If it expires first, as in an outage, retry with another
+        lease.
+        """
         wait_until = time.monotonic() + self.options.wait_s
         with suppress(_Lapsed):
             return await self._attempt(ttl_s, wait_until)
@@ -127,7 +134,10 @@ class Acquisition(Generic[S]):
                 renewals.cancel()
 
     async def _refresh(self, grant: DetachedGrant) -> None:
-        """Renew a grant's own lease, or learn of the caller's renewals. A failure costs nothing."""
+        """Renew a grant's own lease, or look up the current deadline of the caller's lease.
+
+        Errors are ignored, because the previous deadline remains valid.
+        """
         lease = grant.lease
         timeout_s = max(lease.remaining / 2, _WAITING_TTL_MIN_S)
         with suppress(folkmoot.FolkmootError):
@@ -188,7 +198,7 @@ def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) 
 
 @contextmanager
 def repeatable() -> Iterator[None]:
-    """Enclose a command that is safe to repeat, such as a renewal."""
+    """Report an unknown outcome as `Unavailable`, for a command that is safe to repeat."""
     try:
         yield
     except folkmoot.OutcomeUnknown as error:

@@ -27,7 +27,7 @@ _STATUS: dict[type, int] = {
     folkmoot.OutcomeUnknown: 504,
     folkmoot.StorageFull: 507,
 }
-"""The most specific class of an error decides."""
+"""The HTTP status for each error class. An error uses the entry of its most specific class."""
 
 _CANNOT_ENCODE = re.compile(r"(.*codec,? (bytes|json|msgpack),? cannot encode this) ")
 _CODEC_ADVICE = {
@@ -51,7 +51,9 @@ _LIMIT_ADVICE = (
     (re.compile(r"(this transaction may .*)"), 400, r"\1"),
     (re.compile(r"with limit\(\)"), 429, "with `folkmoot configure`"),
 )
-"""Limits that need other advice. No retry helps with some, and libraries would repeat a 429."""
+"""Rewrites of `LimitExceeded` messages for HTTP callers, as (pattern, status, replacement). Errors
+that no retry can fix get status 400, because HTTP libraries retry a 429.
+"""
 _LEASE_LOST = (
     "the lease has expired or was revoked: stop the work that it guarded, and create another"
 )
@@ -96,7 +98,11 @@ class Problem(Exception):
 
 
 def problem_of(error: Exception) -> Problem:
-    """Translate any error. An unexpected one reveals nothing, and may follow a write."""
+    """Convert any exception to a `Problem`.
+
+    An unexpected exception becomes a 500 without details. Its outcome is reported as unknown,
+    because a write may already have been applied.
+    """
     match error:
         case Problem():
             return error

@@ -16,7 +16,9 @@ class Quota:
         self._parent = parent
 
     def share(self) -> "Quota":
-        """Return one token's part, which leaves room for other tokens."""
+        """Return a quota for one access token: a quarter of this one, leaving room for other
+        tokens.
+        """
         return Quota(f"{self._what} per token", max(1, self._limit // 4), self)
 
     def take(self, amount: int = 1) -> None:

@@ -44,7 +44,7 @@ class SettingsReporter:
         try:
             actual = await resource.settings(consistency="sequential", timeout=_READ_S)
         except folkmoot.FolkmootError:
-            return None  # the caller must still learn that it has the permits
+            return None  # the operation's own result must still reach the caller
         ignored = {key: one for key, one in requested.items() if one not in (None, actual[key])}
         if ignored and resource.name not in self._logged and len(self._logged) < _LOGGED_MAX:
             self._logged.add(resource.name)

@@ -82,7 +82,7 @@ def _check_settings(gateway: Gateway) -> None:
 
 
 def _reachability(gateway: Gateway) -> Reachability:
-    """This also reports a bad URL or CA file at startup, not to the first caller."""
+    """Create the readiness check. A bad URL or CA file thus fails at startup, not in a request."""
     addresses = [parse_address(one) for one in addresses_of(gateway.settings.url)]
     credentials = Credentials(gateway.settings.client.tls.directory, anonymous_in="any")
     gateway.certificates.append(credentials)

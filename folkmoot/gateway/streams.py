@@ -24,7 +24,10 @@ _HEARTBEAT_PREFERENCE = re.compile(rb"(?:^|,) *heartbeat=([1-9]\d{0,3}) *(?:,|$)
 
 
 class EventStream(Response):
-    """Server-Sent Events. An error before the first chunk is raised."""
+    """A response of Server-Sent Events.
+
+    An error before the first chunk is raised. A later error is sent as the stream's last event.
+    """
 
     media_type = "text/event-stream"
 
@@ -84,7 +87,10 @@ def _preferred_heartbeat_s(call: Call) -> int | None:
 
 
 def failed_stream(problem: Problem) -> Response:
-    """Return a stream of only a problem. An `EventSource` stops for good at any other status."""
+    """Return a 200 response whose only event is the problem.
+
+    A browser's `EventSource` never reconnects after an error status.
+    """
     response = Response(encode_problem(problem))
     response.raw_headers += _HEADERS
     return response

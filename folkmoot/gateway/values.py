@@ -30,7 +30,10 @@ def _to_json(to_form: ToJson, value: object) -> Any:
 
 
 def _survives_javascript(number: float) -> bool:
-    """JavaScript writes -0.0 as 0, and large floats below 1e21 as integers with rounded digits."""
+    """Whether a float survives a round trip through JavaScript's JSON.
+
+    JavaScript writes -0.0 as 0, and large floats below 1e21 as integers with rounded digits.
+    """
     if number == 0:
         return math.copysign(1, number) > 0
     return math.isfinite(number) and not 2**53 <= abs(number) < 1e21

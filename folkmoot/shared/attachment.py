@@ -23,11 +23,15 @@ from folkmoot.shared.path_claim import PathClaim, check_not_replaced
 from folkmoot.shared.start_failures import StartFailures, failures_of
 
 SPAWN_WAIT_S = 0.5
-"""A client gives another one to two times this long to launch the server. It may be paused."""
+"""A client waits one to two times this long for another client to launch the server. It then
+launches one itself, because the other client may be paused.
+"""
 TRIAL_WAIT_S = 10.0
-"""A client waits this long for another one's trial, since each needs as much memory as a server."""
+"""How long a client waits for another client's trial replay before it starts its own. Trials take
+turns because each needs as much memory as a server.
+"""
 SILENCE_S = 2.0
-"""A server that has not replied by then is treated as paused."""
+"""A server that does not reply on its control socket within this time is treated as paused."""
 EXIT_TIMEOUT_S = 10.0
 
 
@@ -87,7 +91,8 @@ class Attachment:
         directory.validate(layout.root)
         check_not_replaced(layout.root, may_connect=True)
         if self._last_server is not None:
-            if not layout.has_lost_log():  # otherwise its server may still have the data
+            # After a lost log, the running server may still have the data in memory.
+            if not layout.has_lost_log():
                 directory.require_data(layout.root)  # never recreate a deleted directory
         elif not layout.exists():  # fail before creating anything
             interpreter()
@@ -98,7 +103,8 @@ class Attachment:
 
     async def _find_server(self, on_silence: Callable[[], None]) -> ServerInfo:
         layout, own = self.layout, self._own
-        # Only once: the release on disk may be older than the one that this process imported.
+        # Try to upgrade the server only on the first connection. The release on disk may be older
+        # than the one that this process imported, so repeated upgrades might never end.
         may_upgrade = self._last_server is None
         needs_trial = self.has_machines
         now = real_time.deadline_clock()
@@ -129,7 +135,8 @@ class Attachment:
                 except FolkmootError as error:
                     if is_unsuitable:
                         raise
-                    _warn_once(layout.root, str(error))  # an incomplete server still serves
+                    # Only the repair failed: the running server is still usable.
+                    _warn_once(layout.root, str(error))
                     may_upgrade = False
 
     async def _launch(self, mode: Mode, is_under_way: Callable[[], bool]) -> bool:

@@ -89,7 +89,8 @@ def run(
         log.exception("the server failed")
         raise
     finally:
-        handler.close()  # before the last client returns, and perhaps deletes the directory
+        # Close the log before the last client returns, since it may then delete the directory.
+        handler.close()
 
 
 async def _serve(layout: Layout, node: Node, info: ServerInfo, ready: Callable[[], None]) -> None:

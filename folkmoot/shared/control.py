@@ -40,10 +40,11 @@ class ServerInfo:
     """False for `folkmoot server`, which clients never stop or replace."""
     stopping: bool = False
     data_needs: dict[str, int] = attrs.field(factory=dict)
-    """What a server needs to open the data: the feature level, under the name "", and the version
-    in force of each custom machine that has resources. Empty before 0.6.0."""
+    """What a server must support to open the data: the feature level, under the key "", and the
+    active version of each custom machine that has resources. Empty before 0.6.0.
+    """
     incomplete: bool = False
-    """Whether its installation was removed before it had loaded its console."""
+    """Whether the server's installation was removed or changed before it had loaded its console."""
 
     @classmethod
     def of(cls, machines: Iterable[type[Machine]], keyring: str) -> ServerInfo:
@@ -52,11 +53,11 @@ class ServerInfo:
         return cls(pid=os.getpid(), machines=versions, encrypted=bool(keyring))
 
     def encode(self) -> bytes:
-        """Return the message."""
+        """Encode this description as the control socket's line of JSON."""
         return json.dumps(attrs.asdict(self)).encode() + b"\n"
 
     def lacks(self, other: ServerInfo) -> str:
-        """List what `other` has and this server does not. Empty if nothing."""
+        """Name the machine versions and keyring that `other` has and this server lacks, if any."""
         missing = [
             f"machine {name!r} version {version}"
             for name, version in other.machines.items()
@@ -99,7 +100,8 @@ def restart_obstacle(own: ServerInfo, server: ServerInfo) -> str:
             f"the data is at feature level {level}, which Folkmoot {own.version} cannot open: "
             f"install Folkmoot {server.version}"
         )
-    if not server.background:  # its operator restarts it, with its machines and keyring
+    # An operator restarts `folkmoot server`, so the client needs no machines or keyring.
+    if not server.background:
         return ""
     for name, version in server.data_needs.items():
         if name != PROGRAM and own.machines.get(name, 0) < version:

@@ -12,7 +12,10 @@ from folkmoot.transport.address import origin_of
 
 
 def close_dead_sessions(replica: Replica, layout: Layout) -> None:
-    """Have a cluster's only member close them. Call this before any local client connects."""
+    """Mark the sessions of dead local processes for closing, if the cluster has only one member.
+
+    Call this before any local client connects.
+    """
     embedded = origin_of(NodeConfig(node_id=replica.node_id).member().client_address)
     if replica.raft.configuration.is_alone(replica.node_id):
         replica.router.dead_origins = {embedded, *layout.dead_origins()}

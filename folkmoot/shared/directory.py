@@ -51,7 +51,8 @@ def _advice_for_other_user(path: Path) -> str:
         may_be_store = SUBDIRECTORY in names or has_data(str(path))
     except OSError:
         names, may_be_store = set(), True
-    # Root can also write in a service's private directory, which that service will use itself.
+    # Do not suggest a subdirectory to root. Root can write even in a service's private directory,
+    # where the service will create its own store.
     if not may_be_store and ownership.can_write_in(path) and not ownership.is_root():
         return (
             "run as the owner, or use the same subdirectory in every process, such as "
@@ -81,7 +82,8 @@ def create(layout: Layout) -> None:
         ownership.make_private(root)
     private.mkdir(mode=0o700, exist_ok=True)
     if not ownership.is_own_directory(private):
-        validate(layout.root)  # the file system may assign owners itself
+        # Report the real cause if the file system has assigned a different owner.
+        validate(layout.root)
         raise StorageError(f"{private} is not a directory of {ownership.current_user()}: remove it")
     ownership.make_private(private)
 

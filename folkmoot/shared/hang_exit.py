@@ -30,7 +30,7 @@ _REMEDY = "Nothing is lost: correct the machine, or go back to its previous code
 
 
 class BackgroundLimit(CallLimit):
-    """The time limit of a background server, or of the trial before one."""
+    """The time limit on calls into custom machines, in a background server or a trial replay."""
 
     def __init__(
         self, layout: Layout, report_failure: Callable[[str], None], on_sample: Callable[[], None]
@@ -70,7 +70,10 @@ class BackgroundLimit(CallLimit):
         os._exit(1)
 
     def _log(self, text: str, level: str = "WARNING") -> None:
-        """Bypass `logging`, which a trial does not set up, and whose locks the machine may hold."""
+        """Append a line directly to the server's log file.
+
+        `logging` is not set up during a trial, and the stuck machine may be holding its locks.
+        """
         line = f"{time.strftime('%Y-%m-%d %H:%M:%S')} {os.getpid()} {level:<7} {text}\n"
         with suppress(OSError), open(self._layout.log, "ab") as file:
             file.write(line.encode(errors="replace"))

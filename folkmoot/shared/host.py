@@ -97,7 +97,8 @@ class Host:
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
         with suppress(FileNotFoundError):
-            os.unlink(layout.receipts)  # a killed server's, which this one may not replace
+            # Remove a killed server's socket, since this server might not listen there itself.
+            os.unlink(layout.receipts)
         with ExitStack() as stack:
             acceptors = self._listen(stack)
             async with self._links, anyio.create_task_group() as tasks:
@@ -139,7 +140,9 @@ class Host:
         self._stop_if_unneeded()
 
     def _issue_receipts(self, stack: ExitStack, tasks: TaskGroup) -> None:
-        """Serve locks without a sync, if this host can: see docs/internals/unsynced.md."""
+        """Enable granting locks without an fsync, if the host allows
+        (docs/internals/unsynced.md).
+        """
         layout, server = self._layout, self._node.server
         try:
             kind = volumes.file_system(layout.root)
@@ -169,12 +172,14 @@ class Host:
             reason = f"files in {layout.path} were moved or deleted"
         elif layout.takeover.is_held():
             reason = "another server is taking over"
-        elif layout.users.try_acquire():  # held until exit, so a new client waits for that
+        # The server keeps this lock until it exits, so a new client waits for the exit.
+        elif layout.users.try_acquire():
             reason = "no process has the directory open"
         else:
             reason = ""
         if reason and self._lost_log.must_stay():
-            layout.users.release()  # the clients have locked a file that was since replaced
+            # USERS was free only because the file that the clients locked has been replaced.
+            layout.users.release()
             reason = ""
         if reason := reason or self._termination.reason_to_stop(clients, anyio.current_time()):
             self.stop(reason)

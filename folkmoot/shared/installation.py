@@ -19,7 +19,9 @@ from folkmoot.core.server.self_report import package_versions
 from folkmoot.shared.layout import POLL_S
 
 LOAD_DELAY_S = 10.0
-"""The server of a short script exits before then, and saves the work."""
+"""The delay before the remaining modules are loaded. A short script's server exits sooner, and
+never loads them.
+"""
 _MODULES = (
     "folkmoot.admin.owner",
     "folkmoot.admin.data_edits",
@@ -45,7 +47,7 @@ class Installation:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was removed or overwritten before everything had been loaded."""
+        """Whether the installation was removed or overwritten before it had been fully loaded."""
         return not self._is_loaded and _identity() != self._identity
 
     async def load_later(self) -> None:

@@ -81,7 +81,8 @@ class Launcher:
         reader = spawn(request) if preloaded is None else preloaded.start(request)
         try:
             output = _Output(reader)
-            # Until the server holds STARTING, a closing client could not know to wait for it.
+            # Defer cancellation until the server holds STARTING. Before that, a closing client
+            # cannot see that there is a server to wait for.
             with real_time.move_on_after(_DETACH_TIMEOUT_S, shield=True):
                 while not output.report and await output.read():
                     pass

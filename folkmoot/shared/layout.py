@@ -67,7 +67,7 @@ class ServerLock(FileLock):
     """A lock that clients test without taking it, so a paused client blocks no server."""
 
     def is_held(self) -> bool:
-        """Whether another process holds it. In the holding process, this would release it."""
+        """Whether another process holds the lock. Calling this in the holder would release it."""
         try:
             with open(self.path, "r+b", buffering=0) as file:
                 return locks.is_locked_visibly(file.fileno())
@@ -85,7 +85,7 @@ class ServerLock(FileLock):
 
 
 class Layout:
-    """One participant's view of the files. Creating it does no I/O."""
+    """The paths and locks of a shared directory, for one client or server. Creation does no I/O."""
 
     def __init__(self, root: str) -> None:
         self.root = root
@@ -124,9 +124,10 @@ class Layout:
         return self.starting.is_held() or self.serving.is_held()  # in the order they are taken
 
     def origin(self) -> str:
-        """Return the origin for sessions opened through the socket. Needs the data's lock.
+        """Return the origin label of sessions opened through the socket. Requires the data's lock.
 
-        It is stored in SESSIONS, so a replacement for that file says nothing about older sessions.
+        The label is random and stored in the SESSIONS file. A replacement file gets a new label, so
+        finding it unlocked does not cause the older sessions to be treated as dead.
         """
         with open(disk.open_file(self.sessions.path, _FLAGS), "r+b") as file:
             if not (token := file.read(4)):
@@ -147,7 +148,7 @@ class _Releasable(Protocol):
 
 
 HELD_LOCKS: set[_Releasable] = set()
-"""What a forked child must drop."""
+"""The locks that this process holds. A forked child closes its inherited copies."""
 
 
 def _after_fork() -> None:

@@ -18,7 +18,7 @@ from folkmoot.shared.path_claim import has_clients
 
 
 class LostLogKeeper:
-    """Maintains the marker, and the files through which clients find the server."""
+    """Maintains the LOG_LOST marker, and the files through which clients find the server."""
 
     def __init__(self, layout: Layout, files: GuardedFiles) -> None:
         self._layout, self._files = layout, files

@@ -24,7 +24,9 @@ from folkmoot.system import locks
 
 _RANGE = 1 << 24
 _FILES_START = 1 << 62
-"""The range in the directory itself. Process proofs and claims of subdirectories end here."""
+"""The start of the byte range that clients lock in the data directory itself. Process proofs and
+the claims of subdirectories use only lower offsets.
+"""
 
 
 class PathClaim:
@@ -67,7 +69,8 @@ def check_not_replaced(root: str, *, may_connect: bool = False) -> None:
     With `may_connect`, replaced files are no error while the directory's server is running. That
     server still knows the locks, and a client needs it to save the data.
     """
-    # Read the claims first, because they are made only after the data exists.
+    # Read the claims before checking the data. Clients claim only existing data, so in this order a
+    # directory that is just being created cannot appear to have lost its data.
     path, files = _claimed_offset(*_range_of(root)), _claimed_offset(root, _FILES_START)
     if path is None and files is None:
         return

@@ -1,4 +1,7 @@
-"""The client's part in locks without a sync: see docs/internals/unsynced.md."""
+"""Holds a client's receipt, which lets the server grant locks without waiting for an fsync.
+
+See docs/internals/unsynced.md.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,9 @@ class ReceiptHolder:
                     sock = on_failure.enter_context(await endpoint.connect(self._layout.receipts))
                     await anyio.wait_readable(sock)
                     descriptor = receipts.receive(sock)
-                    self.release()  # this server has synced the tails of earlier ones
+                    # The old receipt is obsolete: this server has synced the log that earlier
+                    # servers left.
+                    self.release()
                     self._descriptor = descriptor
                     HELD_LOCKS.add(self)
                     on_failure.pop_all()

@@ -27,7 +27,8 @@ def spawn(request: Mapping[str, object], standard_input: int | None = None) -> i
     """Start a server process. Return the pipe that it reports on, which the caller must close."""
     python = interpreter()
     variables = {**os.environ, boot.REQUEST_VARIABLE: json.dumps(request)}
-    if path := variables.get("PYTHONPATH"):  # Python cannot start if it fails to resolve these
+    # Python fails to start with relative entries if the working directory was deleted.
+    if path := variables.get("PYTHONPATH"):
         variables["PYTHONPATH"] = os.pathsep.join(absolute(path.split(os.pathsep)))
     reader, writer = os.pipe()
     try:
@@ -64,8 +65,8 @@ class Preloaded:
             self._cleanup = stack.pop_all()
 
     def start(self, request: Mapping[str, object]) -> int:
-        """Make it a server. Like `spawn`, return the pipe that it reports on."""
-        with suppress(OSError):  # it was killed; the launcher notices and tries again
+        """Send the process its start request. Like `spawn`, return the pipe that it reports on."""
+        with suppress(OSError):  # if the process was killed, the launcher notices and retries
             os.write(self._requests, json.dumps({**request, "path": []}).encode() + b"\n")
         return os.dup(self._reports)
 

@@ -1,6 +1,6 @@
-"""Spaces out the attempts of a process whose server cannot start.
+"""Backs off between one process's failed attempts to start a server.
 
-This is kept in memory, so that it never delays another process.
+The failures are recorded only in memory, so they never delay another process.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ class StartFailures:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Record the block's failure. If it is too early for an attempt, raise the last one."""
+        """Run a start attempt and record its failure. During a backoff, raise the last error
+        instead.
+        """
         if self._error is not None and (delay_s := self._retry_at - boot_clock()) > 0:
             repeated = copy.copy(self._error)
             repeated.add_note(f"This process will not start another server for {delay_s:.1f} s.")
@@ -35,7 +37,7 @@ class StartFailures:
         try:
             yield
         except DirectoryLocked:
-            raise  # programs poll for that
+            raise  # no backoff, because programs poll until the directory is free
         except FolkmootError as error:
             self._error = copy.copy(error)  # without its traceback
             self._retry_at = boot_clock() + DELAYS_S[min(self._count, len(DELAYS_S) - 1)]

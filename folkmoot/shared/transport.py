@@ -30,11 +30,11 @@ RETRY_S = 1.0
 
 @asynccontextmanager
 async def open_transport(root: str, machines: Sequence[type[Machine]]) -> AsyncIterator[Transport]:
-    """Attach to a directory for the duration of the block. Raises what keeps its server down."""
+    """Attach to a directory for the block. Raises the server's error if it cannot start."""
     attachment = Attachment(root, machines)
     receipt = ReceiptHolder(attachment.layout)
     try:
-        # Leave a paused server to the client, whose calls have timeouts.
+        # Do not wait here for a paused server. The client's calls wait instead, with timeouts.
         with anyio.CancelScope() as waiting:
             await attachment.ensure_server(on_silence=waiting.cancel)
         async with _SharedTransport(attachment, receipt) as transport:
@@ -79,7 +79,8 @@ class _SharedTransport(BaseTransport):
             tasks.start_soon(self._find_server, search)
         await search.done.wait()
         if search.error is not None:
-            # A client without machines may be waiting for a process that has them.
+            # A client without custom machines keeps retrying, unless acknowledged locks were lost:
+            # another process may have the machines that the server needs.
             is_final = self._attachment.has_machines or self._has_lost_tail
             kind = Unavailable if is_final else ConnectionLost
             raise kind(str(search.error)) from search.error

@@ -107,7 +107,8 @@ async def acquire_permits(
 @semaphores.get("/{name}")
 async def describe_semaphore(call: Caller, name: Name) -> SemaphoreState:
     """Look up the holders. An idle semaphore exists only if it was configured."""
-    # Callers share proxies, so one without `permits` could decide the size of a new semaphore.
+    # Open a proxy only if the semaphore exists. Callers share proxies, so one that was opened
+    # without `permits` could determine the size of a new semaphore.
     if not await call.cluster.exists(name):
         raise Problem(404, "not_found", f"semaphore {name!r} is not in use")
     state = await call.cluster.semaphore(name).describe()

@@ -282,9 +282,9 @@ async def _set(
 
 
 async def _if_matching(write: _Write[R], read: _Read, if_match: str) -> R:
-    """Write if the version is one of those in a header.
+    """Write if the current version matches the If-Match header.
 
-    A weak tag matches too. Versions are exact, and only a compressing proxy has weakened it.
+    Weak ETags match too. The gateway's ETags are exact, but a compressing proxy marks them as weak.
     """
     tags = (tag.removeprefix("W/").strip('"') for tag, _ in re.findall(_TAG, if_match))
     versions = {int(tag) for tag in tags if _VERSION.fullmatch(tag)}
@@ -382,7 +382,7 @@ async def _entry_page(
 
 
 def _cursor_of(start: str) -> str:
-    """Encode a position. It ends in NUL, which shells and URL parsers drop."""
+    """Encode a page's start key in base64. It ends in NUL, which shells and URL parsers drop."""
     return base64.urlsafe_b64encode(start.encode()).decode().rstrip("=")
 
 
