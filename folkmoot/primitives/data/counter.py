@@ -1,14 +1,15 @@
 """Counter: one integer that many sessions change and wait for.
 
-WHAT IT PROMISES. Each `add` that was answered is in the value exactly once, whatever was lost,
-repeated or resumed in between. The value is an integer of 64 bits, or lies within narrower bounds
-that are fixed when the counter is made: a change that would leave them raises OutOfBounds and
-changes nothing, so `add(-1)` on a counter bounded below by 0 is a correct way to take one of N.
+Guarantees:
 
-`wait_for` is decided on the servers, in the entry that changes the value: it sees every value that
-the counter ever has, also one that is gone again before this client hears of it.
+* Each successful `add` is applied exactly once, despite lost messages, resends and reconnections.
+* The value is a signed 64-bit integer, within any bounds set at creation or by `configure()`. A
+  change that would cross a bound raises OutOfBounds and has no effect. With a lower bound of 0,
+  `add(-1)` therefore safely takes one of a limited number of units.
+* The servers evaluate `wait_for` in each log entry that changes the value. While its session lasts,
+  a waiter sees every match, even if the value changes again before the client is notified.
 
-The machine behind it is in `counter_machine.py`.
+The state machine is in `counter_machine.py`.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ class Counter(Waiting, Watchable):
 
     @staticmethod
     def configuration(bounds: tuple[int | None, int | None] | None = None) -> dict[str, int]:
-        """Return what a counter with these bounds (None: that of 64 bits) is made with."""
+        """Validate `bounds` and return them as the machine's settings, omitting any None."""
         try:
             low, high = bounds or (None, None)
         except (TypeError, ValueError):

@@ -1,15 +1,21 @@
-"""The counter's replicated half: one integer within bounds, and who waits for it.
+"""The counter's state machine.
 
-Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `counter.py` is the other half,
-and says what a user may rely on.
+Pure: no I/O, no clock, no randomness. The proxy, in `counter.py`, states the guarantees for users.
 
-    commands   add(n) -> [value, revision]     set(value) -> revision
-               compare_and_set(expected, value) -> revision, or nil where it was another value
-               wait_for(request, at least, at most) -> [value, revision], or nil where it waits
-               withdraw(request)     (un)subscribe
-    queries    get()   describe()
-    events     changed [value, old value]     to each subscriber, also for its own changes
-               done, as `base/waiting_machine.py` has it, to who waited; its answer is the value
+The state is an integer, its bounds, the pending `wait_for` requests and the subscriptions. The
+value starts at 0, or at the nearest bound if 0 is out of bounds. It always stays within the bounds,
+and is never in the range of a pending request.
+
+    commands   add(n) -> [value, revision]
+               set(value) -> revision
+               compare_and_set(expected, value) -> revision, or nil if the value differs
+               wait_for(request, at_least, at_most) -> [value, revision], or nil if it must wait
+               withdraw(request), subscribe, unsubscribe, folkmoot_configure
+    queries    get(), describe(), folkmoot_get_settings()
+    events     changed [value, old value]   to each subscriber, including the writer
+               done [request, value]        to a satisfied waiter (see `base/waiting_machine.py`)
+
+A write that leaves the value unchanged publishes no event.
 """
 
 from __future__ import annotations
@@ -31,24 +37,24 @@ Integer = Annotated[int, Between(INT_MIN, INT_MAX)]
 
 
 class CounterState(TypedDict):
-    """The answer of a counter's `describe`."""
+    """The result of a counter's `describe` query."""
 
     value: int
     low: int
     high: int
     waiting: int
     waiters: list[tuple[int, str, int | None, int | None, int]]
-    """Of the first waiters, in order: session, client's name, at least, at most, ms since."""
+    """(session ID, client name, at_least, at_most, ms waited) for up to `LISTED_MAX` waiters."""
     watchers: int
     watched_by: list[tuple[int, str]]
-    """Of the first: session, client's name."""
+    """(session ID, client name) for up to `LISTED_MAX` watching sessions."""
 
 
 class CounterMachine(WaitingMachine, ConfigurableMachine):
-    """One integer within bounds, and who waits for it to lie in which range.
+    """A bounded integer, and the requests that wait for it to enter a range.
 
     - low <= value <= high, always.
-    - No waiter is satisfied by the present value: it leaves in the entry that satisfies it.
+    - The current value satisfies no waiter: the log entry that satisfies a waiter also removes it.
     """
 
     type_name = "counter"
@@ -79,7 +85,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
 
     @command
     def compare_and_set(self, context: Context, expected: int, value: int) -> int | None:
-        """Set the value if it is `expected`. Returns the revision, or None where it is not."""
+        """Set the value if it equals `expected`. Returns the revision, or None if it differs."""
         if self._value != expected:
             return None
         self._change(context, value)
@@ -90,9 +96,13 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     def wait_for(
         self, context: Context, request: Request, at_least: int | None, at_most: int | None
     ) -> tuple[int, int] | None:
-        """Wait for a value between the two. Returns (value, revision) where it is so now.
+        """Wait until the value is in an inclusive range.
 
-        Else it returns None, and "done" follows, unless `withdraw` names the request first.
+        None stands for the counter's own bound.
+
+        Returns (value, revision) if the value is already in the range. Otherwise returns None, and
+        a "done" event follows on a match, unless the request is withdrawn or its session ends
+        first.
         """
         low = self._low if at_least is None else at_least
         high = self._high if at_most is None else at_most
@@ -117,7 +127,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
 
     @query
     def describe(self, context: QueryContext) -> CounterState:
-        """Return the value, its bounds, who waits for it, in order, and who watches it."""
+        """Return the value, its bounds, the waiters in arrival order, and the watchers."""
         name = context.client_name
         waiters = islice(self._waits.all.values(), LISTED_MAX)
         watchers = self._subscriptions.everybody()
@@ -146,7 +156,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         return {name: bound for name, bound, default in bounds if bound != default}
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Adopt the bounds in `config`, and reindex the waiters for them."""
         self._low, self._high = config.get("low", INT_MIN), config.get("high", INT_MAX)
         self._waits.set_bounds(self._low, self._high)
 
@@ -165,19 +175,25 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         self.folkmoot_load_config(config)
 
     def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
-        """Report waits too, because quotas count them as watches."""
+        """Call `changed` when a session's filters or waits change. Quotas count both as watches."""
         super().folkmoot_report_watches(changed)
         self._waits.on_change = changed
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the value and its bounds."""
+        """Copy the value and bounds for a transaction's dry run.
+
+        Returns False if any command does something other than change the value.
+        """
         empty._low, empty._high = self._low, self._high
         empty._value = self._value
         return all(name in ("add", "set", "compare_and_set") for name, _ in commands)
 
     @property
     def stays_until(self) -> int:
-        """For ever, if it has bounds: a client that names none would make it anew without them."""
+        """The log index until which an idle counter is kept: forever if it has bounds.
+
+        If it were removed, a client that passes no bounds would recreate it without them.
+        """
         return 0 if (self._low, self._high) == (INT_MIN, INT_MAX) else INT_MAX
 
     @property
@@ -186,7 +202,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         return 1
 
     def is_empty(self) -> bool:
-        """Say whether the counter has its first value, and nobody waits."""
+        """Return whether the counter is unconfigured, at its initial value and not awaited."""
         if self.folkmoot_is_configured:
             return False
         return self._value == self._initial and not self._waits
@@ -204,7 +220,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         return [self._value, self._waits.snapshot()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Restore the value and the waiters from the result of `state`."""
         self._value, waiters = data
         for fields in waiters:
             self._waits.add(fields[0], fields[1], RangeWaiter(*fields))

@@ -1,6 +1,9 @@
-"""IdGenerator: numbers that no two clients ever get.
+"""IdGenerator: integer IDs that are unique across all clients.
 
-The machine behind it is in `id_generator_machine.py`.
+A proxy reserves a block of IDs with one atomic addition, and returns them in increasing order. IDs
+can have gaps, and are not ordered between proxies that cache blocks.
+
+The state machine is in `id_generator_machine.py`.
 """
 
 from __future__ import annotations
@@ -61,7 +64,10 @@ class IdGenerator(Proxy):
         return first
 
     async def _fetch(self, options: WriteOptions) -> None:
-        """See to it that an id is left. One at a time, or those of a later block came first."""
+        """Reserve a new block, unless another task has done so in the meantime.
+
+        Only one task fetches at a time. Otherwise IDs from a later block could be returned first.
+        """
         budget = Deadline(options.get("timeout"))
         with budget.limit(f"{self!r}: no id was asked for within the timeout", self._client):
             await self._fetching.acquire()

@@ -1,10 +1,9 @@
-"""List: values in the order that clients give them.
+"""List: a small sequence of values, addressed by position.
 
-WHAT IT PROMISES. All clients see the same changes in the same order. Positions are those of the
-moment at which a change is applied: where several clients change a list, name values rather than
-positions.
+All clients see the same changes in the same order. A position refers to the list at the moment that
+the command is applied, so concurrent writers should identify items by value instead.
 
-For small lists: 10,000 values, 1 MiB. The machine behind it is in `list_machine.py`.
+A list holds up to 10,000 values and 1 MiB. The state machine is in `list_machine.py`.
 """
 
 from __future__ import annotations
@@ -263,7 +262,10 @@ class List(Proxy, Watchable, Generic[V]):
     async def _find_other_form(
         self, data: bytes, **options: Unpack[ReadOptions]
     ) -> tuple[int, bytes] | None:
-        """Return the position and the bytes of the first value that is equal to that of `data`."""
+        """Return (position, bytes) of the first stored value that equals `data` once decoded.
+
+        Returns None if there is no match, or if the value has only one possible encoding.
+        """
         if not self._values.has_other_forms(data):
             return None
         stored = await self._read_stored(**options)

@@ -1,13 +1,14 @@
-"""The list's replicated half: values in the order that clients give them.
+"""The list's state machine. Its state is a sequence of encoded values, and the subscriptions.
 
-Pure: no I/O, no clock, no randomness. `list.py` is the other half.
+Pure: no I/O, no clock, no randomness. The proxy is in `list.py`.
 
     commands   insert(at, values) -> length     set(at, value)     pop(at) -> value     clear()
                remove(value) -> bool
     queries    slice(start, stop) -> [values, length]     index(value) -> position or nil
     events     inserted [at, values]    set [at, value, old]    removed [at, old]    cleared nil
 
-All of it is one record of a compaction, and one answer to a read, so it is bounded in bytes.
+A list never exceeds `LENGTH_MAX` values or `BYTES_MAX` bytes, because it must fit in one snapshot
+record and in one response.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from folkmoot.core.state.machine import ITEM_BYTES, Context, QueryContext, comma
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
 
 BYTES_MAX = 1 << 20
-"""What all values of a list may have."""
+"""The maximum total size of a list's encoded values."""
 LENGTH_MAX = 10_000
 COMPARED = 50
-"""So many values are compared in the time that one thing takes otherwise."""
+"""The number of value comparisons that count as one unit of work in `context.worked`."""
 Position = Annotated[int, Between(-INDEX_MAX, INDEX_MAX)]
-"""From 0 on, or from the end: -1 is the last."""
+"""A zero-based index into the list. Negative indexes count from the end, as in Python."""
 
 
 class ListMachine(WatchedMachine):
-    """Values in order.
+    """A sequence of encoded values.
 
-    - `_size_bytes` is that of all values.
+    - `_size_bytes` is the total size of `_values`.
     """
 
     type_name = "list"
@@ -47,10 +48,11 @@ class ListMachine(WatchedMachine):
     def insert(
         self, context: Context, at: Position | None, values: Annotated[list[Value], Count(1000)]
     ) -> int:
-        """Insert values before a position; None: at the end. Returns the length."""
+        """Insert values before position `at`, or append if it is None. Returns the new length."""
         size_bytes = sum(map(len, values))
         self._check_room(len(values), size_bytes)
-        context.accept()  # also for none: it has no condition, so it refuses no transaction
+        # Accept even an empty insertion, which would otherwise abort its transaction.
+        context.accept()
         if values:
             length = len(self._values)
             where = length if at is None else min(max(0, at if at >= 0 else length + at), length)
@@ -79,7 +81,7 @@ class ListMachine(WatchedMachine):
     @command
     @frees
     def remove(self, context: Context, value: bytes) -> bool:
-        """Remove the first value that is this one; say whether there was one."""
+        """Remove the first occurrence of `value`, and return whether there was one."""
         context.worked(len(self._values) // COMPARED)
         if value not in self._values:
             return False
@@ -103,7 +105,7 @@ class ListMachine(WatchedMachine):
 
     @query
     def index(self, context: QueryContext, value: bytes) -> int | None:
-        """Return where a value is first; None: nowhere."""
+        """Return the position of the first occurrence of `value`, or None if there is none."""
         return self._values.index(value) if value in self._values else None
 
     @property
@@ -113,16 +115,16 @@ class ListMachine(WatchedMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What its values take."""
+        """The total size of the values, including a fixed overhead for each."""
         return self._size_bytes + ITEM_BYTES * len(self._values)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the values."""
+        """Copy the values into `empty` for a transaction's dry run."""
         empty._values, empty._size_bytes = self._values.copy(), self._size_bytes
         return all(name in ("insert", "set", "pop", "remove", "clear") for name, _ in commands)
 
     def is_empty(self) -> bool:
-        """Say whether there is no value."""
+        """Return whether the list has no values."""
         return not self._values
 
     def state(self) -> Any:
@@ -130,7 +132,7 @@ class ListMachine(WatchedMachine):
         return self._values
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Restore the values from the result of `state`."""
         self._values = data
         self._size_bytes = sum(map(len, data))
 

@@ -1,7 +1,8 @@
-"""MultiMap: keys that have any number of values, each at most once.
+"""MultiMap: a map from keys to sets of values.
 
-What a map promises holds for each pair of a key and a value: see `map.py`. On the servers a pair is
-a key "key\\0digest of the value", so to add one costs the same however many there are.
+Each pair of a key and a value is stored under its own map key, "key\\0digest of the value". The
+guarantees in `maps/map.py` therefore apply to each pair, and the cost of adding a value does not
+depend on how many values the key has.
 """
 
 from __future__ import annotations
@@ -168,7 +169,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         while True:
             assumed = codec.followed
             found = await self._on_pair(self._map.contains, key, value, options)
-            if codec.followed == assumed:  # otherwise the digest was that of another encoding
+            # If the response revealed a different codec, the digest was wrong, so read again.
+            if codec.followed == assumed:
                 return found
             options["timeout"] = left.seconds()
 
@@ -257,7 +259,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     async def _distinct_keys(
         self, prefix: str, left: Deadline, options: ReadOptions
     ) -> list[str] | None:
-        """List the keys alone. Return `None` if their pages are not of a single revision."""
+        """List the keys without their values. Return None if the pages' revisions differ."""
         query = MultiMapMachine.distinct_keys
         (keys, start), first = await self._read(query, prefix, "", **options)
         while start is not None:
@@ -271,22 +273,23 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     async def _on_pair(
         self, operation: Callable[..., Awaitable[object]], key: str, value: V, options: Any
     ) -> bool:
-        """Run an operation on a pair, and return whether it exists.
+        """Run a map operation on a pair's stored key, and return whether the pair was found.
 
-        In a JSON resource, a proxy with another codec may have stored it under another digest.
+        In a JSON resource, a proxy with another codec may have stored the pair under another
+        digest. That digest is tried second, except in a transaction.
         """
         is_alone, left = self._resource.client.collector is None, Deadline(options.get("timeout"))
         if await operation(self._pair(key, value), **options):
             return True
-        essence = self._map._values._other_essence(value)  # noqa: SLF001 - of the same kit
+        essence = self._map._values._other_essence(value)  # noqa: SLF001 - package-internal
         if essence is None or not is_alone:
             return False
         options = {**options, "timeout": left.seconds()}
         return bool(await operation(pair_key(key, essence), **options))
 
     def _pair(self, key: str, value: V) -> str:
-        values = self._map._values  # noqa: SLF001 - of the same kit
-        values._derive_key = _with_digest  # noqa: SLF001 - of the same kit
+        values = self._map._values  # noqa: SLF001 - package-internal
+        values._derive_key = _with_digest  # noqa: SLF001 - package-internal
         return pair_key(key, values.essence(values.encode(key, value)))
 
 
@@ -302,7 +305,7 @@ def _with_digest(pair: str, essence: bytes) -> str:
 
 
 def _checked(key: object) -> str:
-    """Return the key. Raises UsageError where it cannot be one."""
+    """Return the key as a plain string. Raises UsageError for a non-string or a NUL character."""
     key = plain_key(key)
     if not isinstance(key, str) or _BETWEEN in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")

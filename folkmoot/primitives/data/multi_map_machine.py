@@ -1,6 +1,9 @@
-"""The multimap's replicated half: a map with a key of its own for each pair of key and value.
+"""The multimap's state machine: a map with one stored key for each pair of key and value.
 
-Pure: no I/O, no clock, no randomness. `multi_map.py` is the other half, and makes these keys.
+Pure: no I/O, no clock, no randomness. The proxy, in `multi_map.py`, builds the stored keys.
+
+The state, commands, events and invariants come from `maps/map_machine.py`. The only addition is the
+query `distinct_keys`.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, 
 
 
 class MultiMapMachine(MapMachine):
-    """What a map does with such keys."""
+    """A map whose stored keys consist of a key, a NUL character and the digest of a value."""
 
     type_name = "multi_map"
     can_be_tried = True

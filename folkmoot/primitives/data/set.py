@@ -1,6 +1,6 @@
-"""Set: texts, each at most once, in order, perhaps with a time to live, and with watches.
+"""Set: a sorted set of strings, with optional TTLs and watches.
 
-What a map promises for its keys holds for the elements: see `map.py`.
+The elements are the keys of a map, so the guarantees in `maps/map.py` apply to each element.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Set(Mapped[bytes], Watchable):
         if isinstance(elements, str):
             raise UsageError(f"add_many({elements!r}): give a list of strings, or use add()")
         values = dict.fromkeys(elements, b"")
-        await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
+        await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - package-internal
 
     async def touch(
         self,

@@ -1,9 +1,9 @@
-"""Tree: values at paths, "/services/web/3", each with its children, as files are in directories.
+"""Tree: a hierarchy of values, addressed by paths such as "/services/web/3".
 
-WHAT IT PROMISES. No node lacks its parent. A node that a session owns goes with it, and has no
-children. All that a map promises for a key holds for a node: see `map.py`.
+Every node's parent exists. A node that a session owns is removed when the session ends, and cannot
+have children. Each node is a key of a map, so the guarantees in `maps/map.py` also apply.
 
-The machine behind it is in `tree_machine.py`.
+The state machine is in `tree_machine.py`.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             ConditionFailed: The parent is missing, or is owned by a session or lease.
         """
         path = _checked(path)
-        data = self._map._values.encode(path, value)  # noqa: SLF001 - of the same kit
+        data = self._map._values.encode(path, value)  # noqa: SLF001 - package-internal
         if lease is not None:
             owned, options = True, acting_for(self._client, lease, options)
         owner = MINE if owned else NOBODY
@@ -99,10 +99,10 @@ class Tree(Mapped[V], Watchable, Generic[V]):
     async def _grow_with_parents(
         self, path: str, data: bytes, owner: int, options: WriteOptions
     ) -> int | None:
-        """Make each node from the top down, and start over if a client deletes one meanwhile."""
+        """Create a node's ancestors and then the node. Start over if one is deleted meanwhile."""
         self._client.check_alone(f"create(parents=True) of {self!r}")
         budget, names = Deadline(options.get("timeout")), path.split("/")
-        values = self._map._values  # noqa: SLF001 - of the same kit
+        values = self._map._values  # noqa: SLF001 - package-internal
         made, leaf, empty = "", Encoded(values, data), Encoded(values, self._nothing(data))
 
         async def grow(node: str, value: Encoded, owned_by: int) -> int | None:
@@ -110,7 +110,8 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             return await self._write(TreeMachine.grow, node, value.to_send(), owned_by, **rest)
 
         if len(path.encode(errors="replace")) > self._client.limits.key_bytes_max:
-            return await grow(path, leaf, owner)  # the servers refuse it, so create no parents
+            # The servers will reject this path as too long, so do not create its parents.
+            return await grow(path, leaf, owner)
         while True:
             try:
                 for depth in range(2, len(names)):
@@ -126,10 +127,13 @@ class Tree(Mapped[V], Watchable, Generic[V]):
                 raise
 
     def _nothing(self, data: bytes) -> bytes:
-        """Return None as it is written; `data` where values of this type cannot be None."""
+        """Return the value for a created ancestor.
+
+        This is the encoding of None, or `data` if the tree's type does not allow None.
+        """
         none: Any = None
         with suppress(Exception):
-            return self._map._values.encode("", none)  # noqa: SLF001 - of the same kit
+            return self._map._values.encode("", none)  # noqa: SLF001 - package-internal
         return data
 
     async def set(
@@ -286,10 +290,11 @@ class Tree(Mapped[V], Watchable, Generic[V]):
 
 
 class _Children:
-    """The children of a node, to be read once, page by page, as `map_listing.py` reads keys.
+    """Lists a node's children in pages, as `maps/map_listing.py` lists keys.
 
-    What happens meanwhile is applied to what was read. So each name is as of the last page: it was
-    there all the time, and in its page, or its last event has said so.
+    Events that arrive during the listing are applied to the names already read. A child that never
+    changed appears in its page, and the latest event decides for any other child. The result is
+    therefore correct at the revision of the last page.
     """
 
     events: Mapping[str, bool] = EVENTS
@@ -305,7 +310,8 @@ class _Children:
 
     async def present(self, since: int, backlog: WatchBacklog) -> list[str]:
         """Read the names at one index >= `since`."""
-        found, after = dict[str, None](), ""  # nearly in order, which makes sorting cheap
+        # A dict keeps the names nearly in order, which makes the final sort cheap.
+        found, after = dict[str, None](), ""
         while True:
             (names, after), since = await self._resource.query(
                 TreeMachine.children,
@@ -328,7 +334,7 @@ class _Children:
 
 
 def _checked(path: object) -> str:
-    """Return the path. Raises UsageError where it cannot be one."""
+    """Return the path. Raises UsageError unless it has the form "/a/b", with no empty part."""
     path = plain_key(path)
     if path == "/":
         raise UsageError('path "/": the root is not a node; list its children with children()')

@@ -1,12 +1,16 @@
-"""The tree's replicated half: a map whose keys are paths, "/a/b", of which none lacks its parent.
+"""The tree's state machine: a map whose keys are paths, such as "/a/b".
 
-Pure: no I/O, no clock, no randomness. `tree.py` is the other half, and checks the paths.
+Pure: no I/O, no clock, no randomness. The proxy, in `tree.py`, validates the paths.
 
-    commands   those of a map, which look at no parent, and
-               grow(path, value, owner) -> revision, or nil where it is there
-               cut(path, deep) -> [revision, how many nodes], or nil where it is absent
+The state and events are those of `maps/map_machine.py`. The tree adds these operations:
+
+    commands   grow(path, value, owner) -> revision, or nil if the node exists
+               cut(path, deep) -> [revision, number of nodes removed], or nil if the node is absent
                cut_leaf(path, if_version) -> the same
-    queries    those of a map; children(path, after) -> [names, whether there are more]
+    queries    children(path, after) -> [names, `after` for the next page or ""]
+
+These commands keep two invariants: every node's parent exists, and an owned node has no children.
+The inherited map commands check neither, so the proxy uses them only to change existing nodes.
 """
 
 from __future__ import annotations
@@ -32,27 +36,39 @@ from folkmoot.primitives.maps.map_machine import (
 )
 
 LOOKED_MAX = 10_000
-"""Names that one page looks at: children, and what is below nodes that are not there."""
+"""The number of keys after which `children` ends a page, even if the page is not full.
+
+The count includes keys that yield no name, such as the descendants of a missing node.
+"""
 NO_PARENT_ENDING = " first"
-"""By this the proxy knows that `grow` missed a parent. No path can imitate a message's end."""
+"""The end of the error message by which the proxy recognizes that `grow` found no parent.
+
+The proxy checks the end because a path, which messages quote, could imitate any other part.
+"""
 
 
 class TreeMachine(MapMachine):
-    """Nodes by their paths. The root, "", needs no node."""
+    """A map from paths to node values. The root, "", always exists and is not stored."""
 
     type_name = "tree"
     can_be_tried = True
     is_proven = True
 
     def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
-        """Return the nodes of a command that looks at no others: a new one needs its parent."""
+        """Return the keys that a command depends on, if known.
+
+        `grow` also depends on the parent.
+        """
         if name == "grow" and not any(args[2:]):
             return [args[0], args[0].rpartition("/")[0]]
         return super().keys_of(name, args)
 
     @command
     def grow(self, context: Context, path: Key, value: Value, owner: Owner = NOBODY) -> int | None:
-        """Make a node, whose parent is there and owned by nobody."""
+        """Create a node. Returns the revision, or None if the node exists.
+
+        Raises ConditionFailed if the parent is missing or is owned by a session.
+        """
         parent = path.rpartition("/")[0]
         if parent and parent not in self._values:
             raise ConditionFailed(f"{path!r} has no parent: make {parent!r}{NO_PARENT_ENDING}")
@@ -67,7 +83,10 @@ class TreeMachine(MapMachine):
     @command
     @frees
     def cut(self, context: Context, path: str, deep: bool) -> tuple[int, int] | None:
-        """Remove a node: alone, if it has no children, or `deep`, with all below it."""
+        """Remove a node, and with `deep` its descendants.
+
+        Without `deep`, it must have no children.
+        """
         if path not in self._values:
             return None
         below = path + "/"
@@ -75,7 +94,8 @@ class TreeMachine(MapMachine):
         nodes = list(islice(walk, CLEAR_KEYS_MAX + 1 if deep else 1))
         if nodes and not deep:
             raise ConditionFailed(f"{path!r} has children: delete it with them")
-        context.worked(len(nodes))  # here, as it may be refused
+        # Count the work now, because the checks below may reject the command.
+        context.worked(len(nodes))
         if len(nodes) > CLEAR_KEYS_MAX:
             raise LimitExceeded(
                 f"{path!r} has more than {CLEAR_KEYS_MAX} nodes below it: delete some of them first"
@@ -102,10 +122,10 @@ class TreeMachine(MapMachine):
 
     @query
     def children(self, context: QueryContext, path: str, after: str) -> tuple[list[str], str]:
-        """Return the names of a node's children behind `after`, in order, as one page, and behind
-        what to look for more: "" where there are none.
+        """Return one page of a node's child names that sort after `after`, in order.
 
-        It jumps over what is below them.
+        Also returns the `after` for the next page, or "" on the last page. The scan skips over each
+        child's descendants.
         """
         below, names = path + "/", dict[str, None]()
         start = below + after + "\0" if after else below
@@ -119,6 +139,8 @@ class TreeMachine(MapMachine):
             if not slash and name > last:
                 names[name] = None
                 size_bytes += len(name)
-            start = f"{below}{name}0" if slash else key + "\0"  # "0" comes behind "/"
-            last = max(last, name)  # what is below "a" comes behind "a!"
+            # "0" is the character after "/", so this skips all descendants of `name`.
+            start = f"{below}{name}0" if slash else key + "\0"
+            # Names can recur out of order: the key "a/b" sorts after its parent's sibling "a!".
+            last = max(last, name)
         return list(names), ""

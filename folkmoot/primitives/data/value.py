@@ -1,6 +1,6 @@
-"""Value: one value, with a version, perhaps a time to live, and watches.
+"""Value: a single versioned value, with an optional TTL and watches.
 
-What a map promises for a key holds for it: see `map.py`.
+The value is stored in a map under the key "", so the guarantees in `maps/map.py` apply.
 """
 
 from __future__ import annotations

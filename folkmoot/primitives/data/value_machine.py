@@ -1,6 +1,8 @@
-"""The value's replicated half: a map with one key, "".
+"""The value's state machine: a map with the single key "".
 
-Pure: no I/O, no clock, no randomness. `value.py` is the other half.
+Pure: no I/O, no clock, no randomness. The proxy is in `value.py`.
+
+The state, commands, events and invariants come from `maps/map_machine.py`.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 
 
 class ValueMachine(MapMachine):
-    """What a map does for one key."""
+    """A map with its own type name, in which the proxy uses only the empty key."""
 
     type_name = "value"
     can_be_tried = True

@@ -1,7 +1,17 @@
 """Maps: `Map`, `SortedMap` and `CounterMap`, with their listings, watches and local views.
 
-Other primitives build on `MapMachine` and the `Mapped` proxy. Keys are strings, in code point
-order. Each stored item is owned by a log entry, which compaction relies on (`_map_compaction.py`).
+A `Map` proxy encodes a value and sends a command. Every server applies the command to its
+`MapMachine`, which publishes an event to each session that watches the key. In the client, those
+events feed watches and local views, and keep a listing of several pages at one revision. Other
+primitives, such as sets and trees, build on `MapMachine` and the `Mapped` proxy.
 
-Within `primitives`, it may import `base`, `watching` and `values`.
+Reading order:
+
+* `map.py` states the guarantees, and `map_machine.py` implements the commands.
+* `_map_compaction.py` explains which log entries a map needs in order to be restored.
+* `map_listing.py` and `map_watch.py` read ranges of keys and decode events.
+* `history_machine.py` and `map_replay.py` let a watch replay the changes that it missed.
+* `views.py` and `view_follower.py` maintain the local copies that `cached()` returns.
+
+Within `primitives`, this package may import `base`, `watching` and `values`.
 """

@@ -1,6 +1,7 @@
 """`Map.entries` and `Map.get_many`, for results that need more than one response.
 
-`map_listing.py` explains how several pages make one revision.
+`map_listing.py` explains how pages that were read at different times are combined into a result
+that is consistent at one revision.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _UNKNOWN_TTL = -1
 
 
 class EntryListing(Listing):
-    """A range of a map with versions and TTLs."""
+    """Reads a range of a map once, with each key's version and TTL."""
 
     def __init__(self, resource: ResourceHandle, where: Range, limit: int | None) -> None:
         self._resource = resource
@@ -76,7 +77,7 @@ def _row_of(event: WatchEvent) -> Row:
 
 
 class KeyListing(Listing):
-    """The values of given keys.
+    """Reads the values of the given keys once, in as many requests as they need.
 
     Servers refuse `get_many` if several values exceed a page, but always return a single value.
     So this adapts the number of keys per request, which works with every release.

@@ -7,7 +7,8 @@ Pure: no I/O, no clock, no randomness.
     -1          the key's current expiry (KEEP)
     EPOCH - t   the Unix time t, in milliseconds (feature level 3)
 
-One argument carries all four, so compaction and restore treat both clocks alike.
+Because one argument encodes all four cases, compaction and restoration handle expiries in log time
+and in Unix time alike.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def wall_deadline(ttl: int) -> WallDeadline:
 
 
 def wall_now(context: QueryContext) -> int:
-    """Return the replicated wall time, on the scale of wall deadlines."""
+    """Return the replicated Unix time in milliseconds, plus the `WALL` offset of wall deadlines."""
     return WALL + context.time + cast("_WallContext", context).unix_offset
 
 

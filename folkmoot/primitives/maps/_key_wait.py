@@ -44,7 +44,8 @@ async def wait_for_key(
 ) -> bytes:
     """Return the key's first acceptable value. Raises OperationTimeout with `message`."""
     left = Deadline(timeout)
-    # A subscription costs two log entries, and a key that is already there needs none.
+    # Read first: a subscription costs two log entries, and is unnecessary if the key already has an
+    # acceptable value.
     data, _ = await resource.query(MapMachine.get, key, timeout=left.seconds(LAST_ANSWER_S))
     if data is not None and await accepts(data):
         return data

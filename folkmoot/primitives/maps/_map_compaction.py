@@ -1,8 +1,11 @@
-"""Ownership of a map's items by log entries, and the part of an entry that compaction keeps.
+"""Determines which parts of a map's log entries compaction must keep.
 
-Pure: no I/O, no clock, no randomness. The map's machine retains and supersedes; see `Machine`.
+Pure: no I/O, no clock, no randomness.
 
-An entry owns items, each with an ordinal:
+A map is restored from the log entries that wrote its current contents. Each value, expiry and
+subscription is an *item*, owned by the entry that wrote it. `MapMachine` retains an item when it is
+written, and supersedes it when it is replaced or removed (see `Machine`). An item is *live* until
+then. An ordinal identifies each item within its entry:
 
     set, create, replace    0: the value    1: the expiry, where there is a ttl
     set_many of n keys      0 to n - 1: the values, in order    n to 2n - 1: the expiries
@@ -11,11 +14,12 @@ An entry owns items, each with an ordinal:
 
 Any other command that retains an item must restate its entry as one of these.
 
-The expiry is an item of its own because it may outlive its value, and come back before it:
+An expiry is a separate item because it can outlive the value that it was written with. It is then
+restored before the key's current value:
 
-    1. set k=1 with a ttl, at 5: owns the value (0) and the expiry (1).
-    2. set k=2 with ttl=KEEP, at 8: owns a value and supersedes the first; 5 owns the expiry still.
-    3. a restore gets the expiry of 5 first: there is no such key until 8 is restored.
+    1. Entry 5 sets k=1 with a TTL. It owns the value (ordinal 0) and the expiry (ordinal 1).
+    2. Entry 8 sets k=2 with ttl=KEEP. That supersedes entry 5's value, but not its expiry.
+    3. Restoring entry 5 therefore creates an expiry for a key that is absent until entry 8.
 """
 
 from __future__ import annotations
@@ -26,31 +30,41 @@ from typing import Any
 from folkmoot.core.errors import UsageError
 
 Expiry = tuple[int, int, int]
-"""The deadline (log time in ms, or WALL + Unix time), and the owner: index and ordinal."""
+"""A key's expiry: (deadline, index of the log entry that set it, ordinal within that entry).
+
+The deadline is a log time, or `WALL` plus a Unix time, in milliseconds.
+"""
 
 FOREVER = 0
-"""As a time to live: none."""
+"""The `ttl` argument for a key that never expires."""
 SETS = frozenset({"set", "create", "replace", "get_and_set"})
-"""Commands with (key, value, ttl, ...). One that owns anything has succeeded: it is a plain set."""
-KEPT = "kept"
-"""What is left of an entry of which only some items live. No command has this name.
+"""The commands whose arguments begin with (key, value, ttl).
 
-Arguments: how many keys there were, ttl, and for each key
-[its position, key, value or nil, whether its expiry lives].
+Such a command retains items only if it succeeded, so its entry is restored as an unconditional
+`set`.
+"""
+KEPT = "kept"
+"""The command name of a trimmed entry, from which compaction has removed superseded items.
+
+No real command has this name. The arguments are the original number of keys, the `ttl`, and a list
+with [original position, key, value or nil, whether its expiry is live] for each remaining key.
 """
 
 _PART_BYTES = 8
-"""What a key of KEPT takes beside key and value."""
+"""The estimated overhead of each key in a `KEPT` entry, beyond the key and value themselves."""
 
 
 def owner_in(name: str, args: list[Any]) -> int:
-    """Return whose a key is to be, by an entry that sets it: see `Owner`."""
+    """Return a command's `owner` argument (see `Owner` in `map_machine.py`), or 0 if absent."""
     at = {"set": 4, "create": 3}.get(name)
     return args[at] if at is not None and len(args) > at else 0
 
 
 def trimmed(name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[object]]:
-    """Leave out of an entry what its items `ordinals` do not need; see `Machine.trim`."""
+    """Return an entry reduced to its live items, `ordinals`, for `Machine.trim`.
+
+    The entry is returned unchanged if trimming would save too little.
+    """
     if (
         name == KEPT
         or (name in SETS and 0 not in ordinals)
@@ -61,14 +75,14 @@ def trimmed(name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, l
 
 
 def _is_wasteful(values: dict[str, bytes], ordinals: Sequence[int]) -> bool:
-    """Say whether the values that are dead take more than numbering the others would."""
+    """Return whether a `set_many` entry's superseded data exceeds the overhead of `KEPT`."""
     live = frozenset(ordinals)
     dead = [item for position, item in enumerate(values.items()) if position not in live]
     return sum(len(key) + len(value) for key, value in dead) > _PART_BYTES * len(values)
 
 
 def living(name: str, args: list[Any], ordinals: Sequence[int]) -> list[Any]:
-    """Return what lives of an entry that sets keys, as the arguments of KEPT."""
+    """Return the live items of an entry that sets keys, as the arguments of a `KEPT` entry."""
     if name == KEPT:
         count, ttl, parts = args
     elif name not in SETS and name != "set_many":

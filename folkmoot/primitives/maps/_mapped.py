@@ -1,6 +1,6 @@
-"""Base of each proxy whose values stand in a map: it says what the keys mean.
+"""The base class of proxies that store their data in a map, such as `Set` and `Tree`.
 
-What a map promises for a key holds for them: see `map.py`.
+Each subclass decides what the keys mean. The guarantees in `map.py` apply to each key.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ V = TypeVar("V")
 
 
 class Mapped(Proxy, Generic[V]):
-    """Values of one type, as `_map` has them."""
+    """A proxy that delegates to `_map`, a `Map` of the same resource with values of type `V`."""
 
     def __init__(
         self,

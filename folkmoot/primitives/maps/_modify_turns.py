@@ -1,9 +1,8 @@
-"""Turns at a key, for tasks of one client that change it: for `Map.modify`.
+"""Reduces conflicts between concurrent `Map.modify` calls for the same key.
 
-A key that is set on the condition that it is unchanged is refused where another client was faster,
-and each failure is an entry in the log. So the tasks of ONE client take turns at a key, and never
-fail because of one another. Clients know nothing of each other: one that has failed waits for a
-while, drawn at random from up to what an attempt takes, and from twice as much after each failure.
+`modify` writes a key only if its version is unchanged, and each failed attempt costs a log entry.
+Calls within one client therefore share a local lock for each key, and never conflict with each
+other. Different clients cannot share that lock, so they use randomized exponential backoff.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ _DOUBLINGS_MAX = 6
 _TURNS: WeakKeyDictionary[ResourceHandle, WeakValueDictionary[str, anyio.Lock]] = (
     WeakKeyDictionary()
 )
-"""Keys that are being changed. A lock is there while a task has it or waits for it."""
+"""The local lock of each key being modified. A lock exists while a task holds or awaits it."""
 _HOLDERS: WeakKeyDictionary[anyio.Lock, object] = WeakKeyDictionary()
-"""Who has each of them: a task, or a thread."""
+"""The task or thread that holds each lock, used to detect a nested `modify` of the same key."""
 
 
 @asynccontextmanager
 async def turn(resource: ResourceHandle, key: str, left: Deadline) -> AsyncIterator[None]:
-    """Be the only task of this client that changes the key: first come, first served."""
+    """Hold this client's local lock for modifying a key. Callers acquire it in arrival order."""
     resource.client.check_alone(f"modifying {resource.type_name} {resource.name!r}")
     turns = _TURNS.setdefault(resource, WeakValueDictionary())
     lock = turns.get(key)
@@ -61,7 +60,11 @@ async def turn(resource: ResourceHandle, key: str, left: Deadline) -> AsyncItera
 
 
 async def back_off(resource: ResourceHandle, failures: int, begun: float, left: Deadline) -> None:
-    """Wait before the next attempt, after so many failures, the last of which was `begun` then."""
+    """Sleep for a random time before the next attempt, but not past the deadline `left`.
+
+    The failed attempt started at time `begun`. The longest possible pause is that attempt's
+    duration, doubled for each failure, up to `_DOUBLINGS_MAX` times.
+    """
     longest_s = (anyio.current_time() - begun) * 2 ** min(failures, _DOUBLINGS_MAX)
     pause_s = resource.client.random.uniform(0, longest_s)
     rest_s = left.seconds()

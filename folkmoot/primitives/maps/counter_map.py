@@ -1,8 +1,8 @@
 """CounterMap: many counters under one name, one per key.
 
-Each `add` that was answered is in its value exactly once. All that a map promises holds as well.
+Each successful `add` is applied exactly once. The guarantees in `map.py` also apply.
 
-The machine behind it is in `counter_map_machine.py`.
+The state machine is in `counter_map_machine.py`.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
-"""The counter map's replicated half: a map of integers that are added to on the servers.
+"""The counter map's state machine: a map of integers, with atomic addition.
 
-Pure: no I/O, no clock, no randomness. `counter_map.py` is the other half.
+Pure: no I/O, no clock, no randomness. The proxy is in `counter_map.py`.
+
+The state, queries, events and invariants are those of `map_machine.py`.
 
     commands   those of a map; add(key, n) -> [value, revision]
                folkmoot_add_expiring(key, n, ttl) -> the same
                folkmoot_add_ensuring_expiry(key, n, ttl) -> the same
 
-A sum depends on what was there before, which is not in its entry. So the entry is kept as one that
-sets the sum.
+An addition's result depends on the previous value, whose log entry compaction may discard. Each
+addition is therefore retained as a `set` of the sum.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ INT_MAX = (1 << 63) - 1
 
 
 class CounterMapMachine(MapMachine):
-    """Keys to integers of 64 bits; one that is absent counts as 0."""
+    """A map from keys to signed 64-bit integers. Adding to an absent key starts from 0."""
 
     type_name = "counter_map"
     can_be_tried = True
@@ -97,11 +99,11 @@ def _packed(key: str, value: int) -> bytes:
 
 
 INTEGER_BYTES = 9
-"""An integer has no more: what is longer is not looked at."""
+"""The maximum size of a MessagePack integer. Longer values are rejected without decoding."""
 
 
 def _integer(key: str, data: bytes) -> int:
-    """Return the value. Raises BadCommand where somebody has set another one than a number."""
+    """Decode a stored counter. Raises BadCommand if the stored value is not an integer."""
     with suppress(RemoteProtocolError):
         value = unpack(data) if len(data) <= INTEGER_BYTES else None
         if type(value) is int:

@@ -6,9 +6,9 @@ Pure: no I/O, no clock, no randomness.
     queries    folkmoot_get_settings()    folkmoot_history(revision, inclusive, cursor)
     events     PROGRESS (see `watching/subscription_table.py`)
 
-Expiry and the end of a session change a map outside any command, so no log entry could own those
-changes. The history is therefore stored in the resource's record. A map that never had these
-settings stores no state there, as in releases without history.
+Expiry and the end of a session change a map outside any command, so the history cannot be rebuilt
+from retained commands. It is stored in the resource's snapshot record instead (see `remainder`). A
+map that never had these settings stores no state there, as in releases without history.
 """
 
 from __future__ import annotations
@@ -56,17 +56,21 @@ _RULE = LevelRule(5, "map history", is_used_by=_differs_from_defaults)
 def _without_history(
     machine: HistoryMachine, changes: Mapping[str, int | None]
 ) -> tuple[str, list[Any]] | None:
-    """Return a command that does nothing, unless there is a setting to store."""
+    """Return a no-op to run instead of `folkmoot_configure` below the history's feature level.
+
+    Returns None if `changes` has a non-default setting, which does need that level.
+    """
     if _differs_from_defaults(changes):
         return None
-    # Clients look up the settings' names in the answer, so it must be a collection.
+    # Clients look up the settings' names in the result, so the no-op must return a collection.
     return "folkmoot_delete_many", [[]]
 
 
 class HistoryMachine(SubscribedMachine):
     """The base class of `MapMachine`. Only HISTORY_TYPES get its settings and operations.
 
-    Its names have a prefix because applications subclass `MapMachine`.
+    Its members have a `folkmoot_` prefix to avoid clashes with applications' subclasses of
+    `MapMachine`.
     """
 
     configuration: ClassVar[Mapping[str, object]] = _SETTINGS
@@ -103,7 +107,7 @@ class HistoryMachine(SubscribedMachine):
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:
-        """Change some settings, keep all of them until deletion, and return them."""
+        """Apply `changes` and return all settings. They persist until the map is deleted."""
         config = self.folkmoot_config()
         for name, value in changes.items():
             if name not in _DEFAULTS or (
@@ -143,7 +147,8 @@ class HistoryMachine(SubscribedMachine):
     ) -> Blocks | None:
         """Return a page of the changes after a revision, or None if some are not retained."""
         history = self._folkmoot_history
-        # A name that does not exist is read as an empty machine, which was never created.
+        # A query for a nonexistent resource runs on an empty machine, whose history has not
+        # started.
         if history is None or revision > context.index or not history.has_started:
             return None
         return history.read(revision, inclusive, cursor)
@@ -158,7 +163,7 @@ class HistoryMachine(SubscribedMachine):
         return self._folkmoot_history is not None and self._folkmoot_history.size_bytes > 1 << 20
 
     def folkmoot_created(self, index: int) -> None:
-        """Start the history."""
+        """Record the revision that created the map as the start of its history, if it has one."""
         if self._folkmoot_history is not None:
             self._folkmoot_history.start = index
 
@@ -168,7 +173,7 @@ class HistoryMachine(SubscribedMachine):
             self._folkmoot_history.note_restore(index)
 
     def folkmoot_subscribed(self, context: Context) -> None:
-        """Tell a new subscriber that it can catch up from the history."""
+        """Send PROGRESS to a new subscriber if there is a history from which it could catch up."""
         if self._folkmoot_history is not None:
             context.publish(context.session, PROGRESS, context.index - 1)
 
@@ -218,9 +223,11 @@ class HistoryMachine(SubscribedMachine):
             self._folkmoot_report(context, history)
 
     def _folkmoot_report(self, context: Context, history: MapHistory) -> None:
-        """Publish progress after a block is complete, at most one event per change on average.
+        """Publish PROGRESS to all subscribers after a block of the history is completed.
 
-        Without it, the position of a watch on a quiet key would fall out of the history.
+        Without these events, a watch on a rarely changed key would stay at a revision that the
+        history eventually drops. To limit the cost, a report is skipped unless the revision has
+        advanced, and there has been at least one change per subscriber, since the last report.
         """
         sessions = self._subscriptions.everybody()
         number, revision = self._folkmoot_reported

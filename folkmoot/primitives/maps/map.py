@@ -1,24 +1,24 @@
 """Map: keys to values, with versions, times to live and watches.
 
-WHAT IT PROMISES. Every change is one entry of the log, so all clients agree on the order of all
-changes. The index of the entry is the change's REVISION; that of the entry that set a key last is
-the key's VERSION. Reads are linearizable by default. A change that was answered is never lost.
+Guarantees:
 
-KEYS are str, in code point order. VALUES go through a codec (`values/encoding.py`) and are
-bytes to the servers. Too large ones are refused before they are sent.
+* Every write is one log entry, so all clients agree on the order of all changes. An acknowledged
+  write is never lost. Reads are linearizable by default.
+* A change's *revision* is the index of its log entry. A key's *version* is the revision at which it
+  was last set.
+* Conditions are checked atomically with the write. `create`, `replace` and writes with `if_value=`
+  return None if their condition fails. A mismatch of `if_version=` raises ConditionFailed, whose
+  `data` is the actual version (0 for an absent key).
+* A key never expires before its TTL, but may expire later: TTLs count in log time, which pauses
+  while there is no leader. `expires_at=` uses the wall time that the leader writes to the log, so
+  downtime counts. Expiry is ordered by the log like any other change, and watches report it.
+* A listing (`keys`, `values`, `items`, `snapshot`) returns the state at a single revision, even if
+  it needs many pages.
+* A watch delivers changes in order and without duplicates. It replays missed changes from the map's
+  history (`map_replay.py`), or replaces them with a `Resync` of the current state.
 
-TIMES TO LIVE count in log time, which stands still while there is no leader: a key never expires
-early, and may live longer than said. Expiry is an entry like any other, and watches tell it.
-`expires_at=` uses the wall time that the leader writes to the log, so downtime counts.
-
-CONDITIONS. `create`, `replace` and `if_value=` return None if the map is not as they need it.
-`if_version=` is a guard: where the version is another one (0: absent), ConditionFailed is raised,
-with the version that there is as its `data`.
-
-LISTING (`keys`, `values`, `items`, `snapshot`) gives the state at ONE revision, also where it takes
-many pages. WATCHES miss nothing and repeat nothing; `map_replay.py` says how.
-
-The machine behind it is in `map_machine.py`.
+Keys are strings, in code point order. The client encodes values (`values/encoding.py`) and rejects
+oversized ones before sending them. The state machine, in `map_machine.py`, sees only bytes.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 MODIFY_ATTEMPTS = 100
-"""Of `modify`, before it gives up on a key that other clients keep changing."""
+"""The default number of attempts that `modify` makes while other clients keep changing the key."""
 _FRAME_OVERHEAD_BYTES = 4096
 
 
@@ -642,7 +642,10 @@ class Map(Proxy, Watchable, Generic[V]):
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
     ) -> V | None:
-        """Do what `modify` says, where the function cannot be called here: it is a thread's."""
+        """Implement `modify` with an async `compute` function.
+
+        The blocking API uses `compute` to run the user's function in the caller's thread.
+        """
         left = Deadline(timeout)
         attempts = integer(attempts, "attempts", 1)
         key, ttl_ms = self._key(key), time_to_live(ttl, expires_at) or KEEP
@@ -1105,9 +1108,10 @@ class Map(Proxy, Watchable, Generic[V]):
     async def _history_page(
         self, key: str | None, prefix: str | None, revision: int, seen: int
     ) -> tuple[list[MapChange[V]], int | None]:
-        """Read some changes after the first `seen` of a revision, for the gateway's streams.
+        """Read one page of the history for the gateway's event streams.
 
-        Also returns the revision that they reach, or None if a gap follows them.
+        The page starts after the first `seen` watched events of `revision`. Returns the changes and
+        the revision that they reach, or None in place of that revision if a gap follows them.
         """
         source = self._watch_source(key, prefix)
         page = await Replay(source.filter, min(revision, INDEX_MAX), seen).read(self._resource)
@@ -1167,7 +1171,10 @@ class Map(Proxy, Watchable, Generic[V]):
     async def _list(
         self, where: Range, limit: int | None, with_values: bool, **options: Unpack[ReadOptions]
     ) -> Found[bytes]:
-        """Read a range: by one query if one page will do, else as a watch reads it."""
+        """Read a range at one revision.
+
+        If one page is not enough, start again with a temporary watch (see `map_listing.py`).
+        """
         if limit is not None:
             limit = integer(limit, "limit", 1)
         left = Deadline(options.get("timeout"))
@@ -1200,7 +1207,7 @@ class Map(Proxy, Watchable, Generic[V]):
         return await to_dict((key, _entry(decode(key, row[0]), row)) for key, row in rows)
 
     def _keys(self, keys: Collection[str]) -> Collection[str]:
-        """Return what `_key` would for each key."""
+        """Validate and normalize keys as `_key` does, with a fast path for short plain strings."""
         are_plain = {str}.issuperset(map(type, keys))
         if are_plain and 4 * max(map(len, keys), default=0) <= self._client.limits.key_bytes_max:
             return keys

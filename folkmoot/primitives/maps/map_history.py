@@ -4,7 +4,8 @@ Pure: no I/O, no clock, no randomness.
 
 Changes are numbered from 1 and packed into blocks, which are retained like a topic's messages. A
 snapshot, a replay and a trim therefore handle a few thousand byte strings at most, however many
-changes there are. A write can span blocks. Once one of them is dropped, `_floor` hides the rest.
+changes there are. One write can span several blocks. Dropping the first raises `_floor` to that
+write's revision, so that the rest of the write is never replayed alone.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ COUNT_MAX = 1_000_000
 BYTES_DEFAULT, BYTES_MAX = 16 << 20, 64 << 20
 BLOCK_CHANGES = 512
 BLOCK_BYTES = 64 << 10
-"""A block is sealed at either size, or at one `_PARTS`-th of the history's limits."""
+"""A block is sealed when it reaches `BLOCK_CHANGES` changes or `BLOCK_BYTES` bytes.
+
+A small history seals its blocks earlier, at 1/`_PARTS` of either of its own limits.
+"""
 PAGE_BLOCKS = 16
 CHANGE_BYTES = 32
 """The approximate size of a packed change, apart from its key and values."""
@@ -28,7 +32,7 @@ _PARTS = 16
 Run = tuple[int, int, str, Sequence[Any]]
 """The revision, log time and kind of consecutive changes, and the event payload of each."""
 Blocks = tuple[list[bytes], int]
-"""Packed lists of runs, and the cursor of the next page or 0."""
+"""A page of history: packed lists of `Run`, and the next page's cursor (0 on the last page)."""
 
 
 class MapHistory:
@@ -43,7 +47,7 @@ class MapHistory:
         """The revision that created the map. Earlier ones may belong to another resource."""
         self._floor = 0
         self._discarded: list[list[int]] = []
-        """Open intervals that contain the revisions which restores have discarded."""
+        """Ranges of revisions that a restore from backup may have lost, with exclusive bounds."""
         self._blocks = Retained()
         self._open: list[Run] = []
         self.recorded = 0
@@ -58,7 +62,7 @@ class MapHistory:
 
     @property
     def has_started(self) -> bool:
-        """Whether it belongs to a map that exists."""
+        """Whether the history belongs to a map that has been created."""
         return bool(self.start or self._floor)
 
     def start_after(self, revision: int) -> None:
@@ -73,7 +77,7 @@ class MapHistory:
         return self._seal()
 
     def fits_block(self, count: int, size_bytes: int) -> bool:
-        """Return whether so many changes, of this total size, may be added as one run."""
+        """Return whether `count` changes totalling `size_bytes` fit in a block as a single run."""
         return (
             count <= self._block_changes and size_bytes + CHANGE_BYTES * count <= self._block_bytes
         )
@@ -91,7 +95,10 @@ class MapHistory:
         return True
 
     def note_restore(self, index: int) -> None:
-        """Distrust the revisions between the backup's last change and the restore at `index`."""
+        """Forbid replay from revisions between the backup's last change and the restore at `index`.
+
+        A client at such a revision may have seen changes that the restore discarded.
+        """
         known = [self.start, self._floor, *(block[1] for block in self._blocks)]
         known += [run[0] for run in self._open]
         self._discarded = [one for one in self._discarded if one[1] > self._floor]
@@ -114,7 +121,7 @@ class MapHistory:
         return [*blocks, pack_checked(self._open)], 0
 
     def snapshot(self) -> list[object]:
-        """Return everything but the limits."""
+        """Return the history as plain data, without its limits, which are part of the settings."""
         bounds = self.start, self._floor, self._discarded
         return [*bounds, self._open, self._open_bytes, self._blocks.snapshot()]
 
@@ -128,7 +135,10 @@ class MapHistory:
             self._blocks.restore_message(tuple(block))
 
     def _is_too_old(self, revision: int) -> bool:
-        """Return whether more than `count_max` changes follow. The oldest block can have extras."""
+        """Return whether more than `count_max` changes follow `revision`.
+
+        Blocks are dropped whole, so the oldest block can still hold changes beyond that limit.
+        """
         earlier = self._blocks.last_stamped(revision)
         if self.recorded - earlier <= self._count_max:
             return False
@@ -137,7 +147,10 @@ class MapHistory:
         return self.recorded - earlier > self._count_max
 
     def _seal(self) -> int:
-        """Pack the open block and make room for the next. Return how many blocks were dropped."""
+        """Pack the open block, then drop old blocks to meet the limits.
+
+        Return the number dropped.
+        """
         blocks = self._blocks
         if self._open:
             blocks.append((self.recorded, self._open[-1][0], pack_checked(self._open)))

@@ -1,18 +1,17 @@
-"""Listings of a map: a range of keys, read page by page, as it was at one revision.
+"""Reads a range of a map in pages, and returns its contents as of a single revision.
 
-The client's half, for `map.py` and for watches (`map_watch.py`). No clock, no randomness, and no
-I/O but what the resource does.
+This is client code, used by `map.py` and `map_watch.py`. Its only I/O is queries to the resource.
 
-READING PAGES AT ONE REVISION. A map is read page by page, in the order of its keys, while others go
-on changing it. After each page, what has been read is exactly what the map held below the boundary
-(the first key that has not been read) at the index of that page:
+Pages are read in key order while other clients keep writing, so the client also subscribes to the
+map's events. The *boundary* is the key at which the next page starts. For a page read at index r:
 
-    - a page that was read at r brings its own keys as they were at r;
-    - of what happened up to r, changes below the old boundary are folded in, in log order. Changes
-      within the page are part of it, and those beyond it will be part of a later page, which is
-      read at r or later.
+* Events up to r for keys below the old boundary are applied to the earlier pages, in log order.
+* Other events up to r are dropped. This page already reflects them, or a later page will, because
+  later pages are read at r or after.
+* The page's items are added, and the boundary moves past them.
 
-So after the last page it is the whole range, at the index of that page.
+After each page, the result is exactly what the map held below the boundary at index r. After the
+last page, that is the whole range.
 """
 
 from __future__ import annotations
@@ -50,7 +49,10 @@ class Listing:
 
     events: Mapping[str, bool] = EVENTS
     filter = EVERYTHING
-    """Wider than the range: this one is taken while the leader has no room for others."""
+    """A listing subscribes to all keys, even if it reads fewer.
+
+    This is the only filter that the leader still accepts when disk space is low.
+    """
 
     def change(self, event: WatchEvent) -> NoReturn:
         """Never called: a listing is over once the state has been read."""
@@ -58,7 +60,7 @@ class Listing:
 
 
 class MapListing(Listing):
-    """A range of a map, to be read once: with or without values, not beyond `limit` keys."""
+    """Reads a range of a map once, with or without values, up to `limit` keys."""
 
     def __init__(self, where: Range, *, with_values: bool, limit: int | None) -> None:
         self._where = where
@@ -73,8 +75,8 @@ class MapListing(Listing):
 class Found(Generic[T]):
     """The items of a listing at one revision. It can be consumed once.
 
-    They are kept in small dicts with ascending, disjoint keys, so that no step has to sort, decode
-    or free them all.
+    The items are kept in small dicts with ascending, disjoint key ranges, so that the event loop
+    never has to sort, decode or free all of them in one step.
     """
 
     def __init__(self, limit: int | None = None) -> None:
@@ -86,7 +88,7 @@ class Found(Generic[T]):
         self._unsorted: set[int] = set()
 
     def add_page(self, items: Iterable[tuple[str, T]], revision: int) -> None:
-        """Append items whose keys follow all others."""
+        """Append a page that was read at `revision`. Its keys must sort after all existing keys."""
         for part in slices(items):
             self._starts.append(part[0][0])
             self._parts.append(dict(part))
@@ -128,7 +130,11 @@ class Found(Generic[T]):
         return keys
 
     async def decoded(self, decode: Callable[[str, T], V], where: Range) -> dict[str, V]:
-        """Return the decoded items. A subclass of `Range` can exclude keys that a page has."""
+        """Return the decoded items whose keys are in `where`.
+
+        The keys are checked again because a subclass of `Range` can exclude keys that the server
+        returned.
+        """
         values: dict[str, V] = {}
 
         def add(part: dict[str, T]) -> None:
@@ -138,7 +144,7 @@ class Found(Generic[T]):
         return values
 
     async def as_dict(self) -> dict[str, T]:
-        """Return the items as they are."""
+        """Return the items in one dict, without decoding them."""
         items: dict[str, T] = {}
         await each(self.parts(), items.update)
         return items
@@ -203,7 +209,10 @@ async def read_pages(
 def read_after(
     resource: ResourceHandle, since: int, query: Operation[*Args, T], *args: *Args
 ) -> Awaitable[tuple[T, int]]:
-    """Read at or after an index that this session has seen, which any server can do by itself."""
+    """Run a query at an index >= `since`, which this session must already have seen.
+
+    The read is sequential, so any server can serve it without contacting the leader.
+    """
     return resource.query(query, *args, consistency=Consistency.SEQUENTIAL, at_least=since)
 
 

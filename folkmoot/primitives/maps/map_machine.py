@@ -1,34 +1,45 @@
-"""The map's replicated half: what is stored, what each command does, what is published.
+"""The map's state machine.
 
-Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `map.py` is the other half, and
-says what a user may rely on.
+Pure: no I/O, no clock, no randomness. The proxy, in `map.py`, states the guarantees for users.
 
-Values are opaque bytes. Keys are str, in the order of their code points. The
-VERSION of a key is the index of the entry that set it last; the REVISION that a change answers
-with is its own index. Times to live count in log time, as deadlines under the key's own name, and
-the multiplexer handles deadlines before the commands and reads of the same moment. Where thousands
-of keys expire at once they go over a few entries, in order of time: until then a key is there, with
-the value and events that it has, as if it had been given a little longer.
+The state is a set of string keys in code point order, and the sessions' subscriptions. Each key has
+a value (opaque bytes) and a version, which is the index of the log entry that last set it. A key
+can also have an expiry and an owning session. An owned key is removed when its session ends, even
+if another session has overwritten the value. `MapMachine` lists the invariants.
 
-A key can expire by wall time instead (`_expiry.py`). Downtime can leave many of those long overdue,
-so operations on a key treat it as absent at once. Listings and `size` include it until its
-`expired` event, so that they agree with watches.
+Most commands return their revision, which is the index of their own log entry. The operations are:
 
-Events, to each session that subscribed to the key (its own changes included):
+    write       set, get_and_set, create, replace, set_many
+    expiry      touch, folkmoot_touch_if
+    remove      delete, folkmoot_delete_if, folkmoot_delete_many, pop, delete_prefix, clear
+    condition   check
+    watch       subscribe, unsubscribe
+    queries     get, entry, get_many, contains, size, page, describe,
+                folkmoot_entry_page, folkmoot_ttls, folkmoot_entries
+
+An event goes to each session that subscribed to the key, including the session that changed it:
 
     set       [key, value, old value or nil]
     removed   [key, old value]
     expired   [key, old value]
-    left      [key, old value]        its owner's session has ended
-    cleared   nil          `clear` of more than CLEAR_KEYS_MAX keys or CLEAR_BYTES_MAX, or which
-                           would be more than EVENTS_MAX events
-    missed    nil          the same, where a session that has ended owned so many keys
+    left      [key, old value]   the owning session has ended
+    cleared   nil                `clear` removed too much to report each key
+    MISSED    nil                a bulk deletion or a session's end did so; watches must reload
 
-A map with a history also records these events (`history_machine.py`).
+The last two go to all subscribers, above `CLEAR_KEYS_MAX` keys or `EVENTS_MAX` events, and for
+`clear` also above `CLEAR_BYTES_MAX`. A map's history records the same events
+(`history_machine.py`).
 
-A key may be OWNED by the session that made it, and goes with it: also if others have set it since.
+A TTL is a deadline in log time, named after its key. The multiplexer handles deadlines before the
+commands and reads of the same moment. If thousands of keys are due together, their removal is
+spread over several entries, in deadline order. Until its removal, a key behaves as if its TTL were
+slightly longer.
 
-Which entry owns which key's value and expiry: see `_map_compaction.py`.
+A key can expire by wall time instead (`_expiry.py`). Downtime can leave many such keys long
+overdue, so operations on a specific key treat it as absent immediately. Listings and `size` include
+it until its `expired` event, so that they agree with watches.
+
+`_map_compaction.py` explains how the state is restored from retained log entries.
 """
 
 from __future__ import annotations
@@ -84,49 +95,62 @@ from folkmoot.primitives.maps.history_machine import HISTORY_TYPES, HistoryMachi
 from folkmoot.primitives.watching.subscription_table import MISSED
 
 KEEP = -1
-"""As a time to live: what the key has now."""
+"""The `ttl` argument that leaves a key's current expiry unchanged."""
 ANY = -1
-"""As a version that is asked for: no matter."""
+"""The `if_version` argument that disables the version check."""
 Many = Annotated[dict[Key, Value], Count(1 << 19)]
-"""Keys and values of one entry: as many as the largest frame can carry."""
+"""The argument of `set_many`. The limit allows as many keys as the largest frame can carry."""
 Wanted = Annotated[list[str], Count(1 << 18)]
-"""Keys that are looked up at once: as many as a frame of the default size can carry."""
+"""The keys of a bulk read or deletion, limited to as many as a default-sized frame can carry."""
 Version = Annotated[int, Between(ANY, INDEX_MAX)]
 """A version, 0 for a key that is absent, or ANY."""
 NOBODY, MINE = 0, -1
 Owner = Annotated[int, Between(MINE, NOBODY)]
-"""Whose a key is to be: MINE, or as before. In what is kept of an entry also a session's number."""
+"""The `owner` argument of a write.
+
+`MINE` makes the calling session the key's owner, and `NOBODY` leaves the ownership unchanged. A
+retained entry can also have a session ID here.
+"""
 OWNED_MAX = 10_000
-"""Keys of one map that a session may own."""
+"""The maximum number of keys that one session can own in one map."""
 
 PAGE_KEYS_MAX = 4096
-"""Keys in one page of a listing; the client asks for the next."""
+"""The maximum number of keys in one page of a listing."""
 PAGE_BYTES_MAX = 256 << 10
-"""Bytes of keys and values in one page (at least one key comes in any case)."""
+"""The maximum size of the keys and values in one page. A single larger item gets its own page."""
 CLEAR_KEYS_MAX = 1000
 CLEAR_BYTES_MAX = 256 << 10
-"""Keys, and bytes of them and their values: beyond either, watches are told to look anew."""
+"""A `clear` above either limit publishes one `cleared` event instead of an event for each key.
+
+The size counts keys and values. `CLEAR_KEYS_MAX` also applies to other bulk deletions.
+"""
 EVENTS_MAX = 50_000
-"""What one entry tells all sessions: some 50 ms. A clear of more is told as one event, too."""
+"""The maximum number of events for one bulk command, over all sessions (about 50 ms of work).
+
+Above it, `set_many` is rejected, and a map's bulk deletions send each subscriber a single event.
+"""
 WATCHERS_LISTED_MAX = 1000
-"""`describe` lists so many, and says how many there are."""
+"""The maximum number of watching sessions that `describe` lists. Its count includes them all."""
 _INHERITED_COMMANDS = SETS | {
     *("set_many", "check", "touch", "delete", "pop", "delete_prefix", "clear"),
     *("subscribe", "unsubscribe"),
 }
-"""Every subclass was released with these commands. Do not add to them: see `folkmoot_adopts`."""
+"""The commands that every subclass of `MapMachine` inherits, because it was released with them.
+
+Do not extend this set. A subclass opts into newer commands with `folkmoot_adopts`.
+"""
 MAP_PROXY_COMMANDS = frozenset({"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"})
-"""What a machine must adopt if its proxy is a subclass of `Map`."""
+"""The commands that a machine must list in `folkmoot_adopts` if its proxy subclasses `Map`."""
 
 
 class MapState(TypedDict):
-    """The answer of a map's `describe`."""
+    """The result of a map's `describe` query."""
 
     size: int
     expiring: int
     watchers: int
     watched_by: list[tuple[int, str, int]]
-    """Of the first: session, client's name, number of filters."""
+    """(session ID, client name, number of filters) for up to `WATCHERS_LISTED_MAX` sessions."""
 
 
 def _item_count(values: Many, ttl: int = FOREVER) -> int:
@@ -141,22 +165,27 @@ def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
 
 
 def _uninterned(key: str) -> str:
-    """Copy a key. msgpack interns those of a dict, and Python's table of them is one dict too."""
+    """Return a copy of a key that is not interned.
+
+    msgpack interns the keys of each dict that it decodes. Python keeps all interned strings in one
+    dict, so storing those keys would bring back the long resize pauses that sharding avoids.
+    """
     return (key + " ")[:-1]
 
 
 class MapMachine(HistoryMachine):
-    """Keys to values, each with a version and perhaps a time to live.
+    """A map from keys to versioned values, with optional expiries and owners.
 
     - `_keys`, `_values` and `_versions` hold the same keys.
-    - `_expiries` holds keys of those (in a restore also such as are still to come), and exactly
-      these have a deadline, at that time.
-    - A value's entry is (version, ordinal). `_ordinals` holds the ordinals that are not 0.
-    - `_owners` has the sessions that own keys; `_owned` has the same the other way round.
+    - A key has a deadline exactly if it is in `_expiries`, which holds the same time. Each such key
+      also has a value, except during a restore, when the expiry can be loaded first.
+    - A value's version and ordinal identify the log entry and the item within it that wrote the
+      value. `_ordinals` holds only the ordinals that are not 0.
+    - `_owners` maps each owned key to its session, and `_owned` is the inverse mapping.
 
-    A value and its version lie in two dicts, not in a tuple in one: dicts of bytes and of numbers
-    are nothing to Python's cycle collector, while a tuple per key is looked at by it. That was a
-    pause of 40 ms in the loop for a few hundred thousand keys.
+    Values and versions are in separate dicts because Python's cycle collector does not track bytes
+    or integers. It would visit a tuple for each key, which pauses the event loop for about 40 ms
+    with a few hundred thousand keys.
     """
 
     type_name = "map"
@@ -164,14 +193,17 @@ class MapMachine(HistoryMachine):
         *("touch", "delete", "pop", "check"),
         *("folkmoot_touch_if", "folkmoot_delete_if"),
     }
-    """Commands that look at their key alone."""
+    """The commands that read and write only the key in their first argument."""
     can_be_tried = True
     keys_watched = None
     retention = Retention.ENTRIES
-    # Proven in tests/unit/core/state/test_owned_items.py.
-    is_proven = True  # saves a seventh of a command
+    # tests/unit/core/state/test_owned_items.py shows that a map supersedes only its own items.
+    is_proven = True
     folkmoot_adopts: ClassVar[Set[str]] = frozenset()
-    """The map's newer commands that another type offers. Any other could break its invariants."""
+    """The commands beyond `_INHERITED_COMMANDS` that a subclass with its own `type_name` offers.
+
+    They are opt-in because a new map command could break the subclass's invariants.
+    """
 
     def __init_subclass__(cls) -> None:
         is_map = cls.type_name == MapMachine.type_name
@@ -192,7 +224,7 @@ class MapMachine(HistoryMachine):
         self._ordinals: MutableMapping[str, int] = {}
         self._expiries: MutableMapping[str, Expiry] = {}
         self._uses_wall = False
-        """False only if no key expires by wall time. It spares other maps the checks."""
+        """False only if no key expires by wall time, so that `_is_expired` can be skipped."""
         self._owners: MutableMapping[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
 
@@ -210,11 +242,14 @@ class MapMachine(HistoryMachine):
 
     @property
     def snapshot_bytes(self) -> int:
-        """Items and filters."""
+        """The estimated size of a snapshot: the stored data plus the subscriptions."""
         return self.stored_bytes + self._subscriptions.snapshot_bytes
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the keys that the commands look at."""
+        """Copy the keys that a transaction's commands use into `empty`, for a dry run.
+
+        Returns False if a command depends on more than a known set of keys.
+        """
         for name, args in commands:
             keys = self.keys_of(name, args)
             if keys is None:
@@ -232,7 +267,7 @@ class MapMachine(HistoryMachine):
         return True
 
     def events_of(self, name: str, args: list[Any]) -> int:
-        """Return how many watch the command's key; of several keys, what it may be at worst."""
+        """Estimate a command's events: its key's subscribers, or a worst case for many keys."""
         if not self._subscriptions:
             return 0
         if name in self.of_one_key:
@@ -242,7 +277,7 @@ class MapMachine(HistoryMachine):
         return min(count * super().events_of(name, args), EVENTS_MAX)
 
     def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
-        """Return the keys of a command that looks at no others."""
+        """Return the keys that a command depends on, or None if it could depend on any key."""
         if name == "set_many":
             return cast("dict[str, bytes]", args[0]).keys()
         if name == "folkmoot_delete_many":
@@ -281,7 +316,8 @@ class MapMachine(HistoryMachine):
                 self._limit(context, key, FOREVER)
         if owner:
             self._own(key, context.session)
-        elif self._owners and key in self._owners:  # which this entry does not say
+        # Compaction may drop the entry that set the owner, so record the owner in this one.
+        elif self._owners and key in self._owners:
             context.restate("set", key, value, ttl, ANY, self._owners[key])
         self._put(context, key, value, before)
         return context.index
@@ -291,7 +327,7 @@ class MapMachine(HistoryMachine):
     def get_and_set(
         self, context: Context, key: Key, value: Value, ttl: TimeToLive = FOREVER
     ) -> tuple[int, bytes | None]:
-        """Set a key. Returns the revision, and the value before, or None."""
+        """Set a key. Returns (revision, previous value or None)."""
         before = self._values.get(key)
         if self._uses_wall and self._is_expired(context, key):
             before = None
@@ -307,7 +343,7 @@ class MapMachine(HistoryMachine):
         ttl: TimeToLive = FOREVER,
         owner: Owner = NOBODY,
     ) -> int | None:
-        """Set a key that is absent. Returns the revision, or None where it is there."""
+        """Set a key only if it is absent. Returns the revision, or None if the key exists."""
         if key in self._values and not (self._uses_wall and self._is_expired(context, key)):
             return None
         return self.set(context, key, value, ttl, ANY, owner)
@@ -322,21 +358,26 @@ class MapMachine(HistoryMachine):
         ttl: TimeToLive = FOREVER,
         if_value: bytes | None = None,
     ) -> int | None:
-        """Set a key that is there (with this value). Returns the revision, or None."""
+        """Set a key only if it exists and, when `if_value` is given, has that value.
+
+        Returns the revision, or None if the condition fails.
+        """
         before = self._values.get(key)
         if before is None or (if_value is not None and before != if_value):
             return None
         if self._uses_wall and self._is_expired(context, key):
             return None
         revision = self.set(context, key, value, ttl)
-        if if_value is not None and key not in self._owners:  # or the old value stays on the disk
+        # Retain the entry without `if_value`, which would keep the old value on disk. For an owned
+        # key, `set` has already restated the entry.
+        if if_value is not None and key not in self._owners:
             context.restate("set", key, value, ttl)
         return revision
 
     @command
     @needs_level(_level_for_many)
     def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:
-        """Set all of these keys, in order. Returns the revision, which is one for all."""
+        """Set several keys, in order. Returns the revision that they share."""
         count = len(values)
         if self._owners and not self._owners.keys().isdisjoint(values):
             raise BadCommand("a session owns some of these keys: set them one by one")
@@ -346,14 +387,16 @@ class MapMachine(HistoryMachine):
                 f"{count} keys set at once are more than {EVENTS_MAX} events for those who watch "
                 "them: set fewer at once"
             )
-        context.accept()  # also for none: it has no condition, so it refuses no transaction
+        # Accept even an empty write, which would otherwise abort its transaction.
+        context.accept()
         if count:
             context.retain(_item_count(values, ttl))
             context.worked(_item_count(values, ttl))
         if len(self._values) >= PLAIN_MAX:
             self._folkmoot_shard()
             values = {_uninterned(key): value for key, value in values.items()}
-        # Other types can override `_put`, and an overdue key has an event of its own.
+        # The bulk path is only for maps and sorted maps, because other types can override `_put`.
+        # It also cannot publish the `expired` event that an overdue key needs first.
         has_overdue = self._uses_wall and any(self._is_expired(context, key) for key in values)
         if count > 1 and self.type_name in HISTORY_TYPES and not has_overdue:
             self._folkmoot_put_all(context, values, ttl)
@@ -370,14 +413,14 @@ class MapMachine(HistoryMachine):
     @frees
     @needs("read")
     def check(self, context: Context, key: str, if_version: Version) -> None:
-        """Change nothing, but be refused unless a key has this version: a condition."""
+        """Raise ConditionFailed unless the key has version `if_version`. Changes nothing."""
         self._check_version(context, key, if_version)
         context.accept()
 
     @command
     @needs_level(lambda key, ttl=FOREVER: 3 if ttl < FOREVER else 1)
     def touch(self, context: Context, key: Key, ttl: TimeToLive = FOREVER) -> int | None:
-        """Give a key a new time to live. Returns the revision, or None where it is absent."""
+        """Replace or remove a key's expiry. Returns the revision, or None if the key is absent."""
         if ttl == KEEP:
             raise BadCommand("touch: ttl is -1: pass a new expiry, or 0 for none")
         if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
@@ -398,7 +441,11 @@ class MapMachine(HistoryMachine):
         if_version: Version,
         if_value: bytes | None,
     ) -> int | None:
-        """Like `touch`, but return None if the key has another value."""
+        """Like `touch`, with conditions.
+
+        A mismatch of `if_value` returns None, and a mismatch of `if_version` raises
+        ConditionFailed.
+        """
         if not self._matches(context, key, if_version, if_value):
             return None
         revision = self.touch(context, key, ttl)
@@ -409,7 +456,7 @@ class MapMachine(HistoryMachine):
     @command
     @frees
     def delete(self, context: Context, key: str, if_version: int = ANY) -> int | None:
-        """Remove a key. Returns the revision, or None where it is absent."""
+        """Remove a key. Returns the revision, or None if the key is absent."""
         if if_version != ANY:
             self._check_version(context, key, if_version)
         if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
@@ -423,7 +470,7 @@ class MapMachine(HistoryMachine):
     def folkmoot_delete_if(
         self, context: Context, key: str, if_version: Version, if_value: bytes
     ) -> int | None:
-        """Like `delete`, but return None if the key has another value."""
+        """Like `delete`, but return None unless the key's value is `if_value`."""
         if not self._matches(context, key, if_version, if_value):
             return None
         return self.delete(context, key)
@@ -433,7 +480,8 @@ class MapMachine(HistoryMachine):
     def folkmoot_delete_many(self, context: Context, keys: Wanted) -> tuple[int, int]:
         """Remove the keys that exist. Returns (revision, how many)."""
         present = [key for key in dict.fromkeys(keys) if self.contains(context, key)]
-        context.accept()  # like `set_many`, it has no condition that could abort a transaction
+        # Accept even if no key exists, which would otherwise abort the transaction.
+        context.accept()
         context.worked(len(keys) - len(present))
         self._remove_many(context, present, "removed")
         context.folkmoot_note_deletion("delete_many", len(present))
@@ -442,7 +490,7 @@ class MapMachine(HistoryMachine):
     @command
     @frees
     def pop(self, context: Context, key: str) -> tuple[int, bytes | None]:
-        """Remove a key. Returns (revision, its value), or (revision, None) where it is absent."""
+        """Remove a key. Returns (revision, its value), or (revision, None) if it is absent."""
         value = self._values.get(key)
         if self._uses_wall and self._is_expired(context, key):
             value = None
@@ -480,14 +528,14 @@ class MapMachine(HistoryMachine):
 
     @query
     def get(self, context: QueryContext, key: str) -> bytes | None:
-        """Return a key's value, or None where it is absent."""
+        """Return a key's value, or None if the key is absent."""
         if self._uses_wall and self._is_expired(context, key):
             return None
         return self._values.get(key)
 
     @query
     def entry(self, context: QueryContext, key: str) -> tuple[bytes, int, int | None] | None:
-        """Return (value, version, milliseconds to live or None), or None where it is absent."""
+        """Return (value, version, remaining TTL in ms or None), or None if the key is absent."""
         value = self._values.get(key)
         if value is None or (self._uses_wall and self._is_expired(context, key)):
             return None
@@ -495,7 +543,7 @@ class MapMachine(HistoryMachine):
 
     @query
     def get_many(self, context: QueryContext, keys: Wanted) -> list[bytes | None]:
-        """Return the values of these keys, in their order, None where one is absent."""
+        """Return the keys' values in the order requested, with None for each absent key."""
         if self._uses_wall:
             found = [self.get(context, key) for key in keys]
         else:
@@ -510,7 +558,7 @@ class MapMachine(HistoryMachine):
 
     @query
     def contains(self, context: QueryContext, key: str) -> bool:
-        """Say whether a key is there."""
+        """Return whether a key exists and is not past its wall-clock expiry."""
         return key in self._values and not (self._uses_wall and self._is_expired(context, key))
 
     @query
@@ -530,7 +578,7 @@ class MapMachine(HistoryMachine):
     ) -> tuple[list[str], list[bytes] | None, bool]:
         """Return (keys, their values or None, whether there are more), in order.
 
-        From `start` (inclusive) to `stop` (exclusive), of those with the prefix.
+        The page covers keys with `prefix`, from `start` (inclusive) to `stop` (exclusive).
         """
         stored = self._values
         keys: list[str] = []
@@ -579,7 +627,7 @@ class MapMachine(HistoryMachine):
 
     @query
     def describe(self, context: QueryContext) -> MapState:
-        """Return sizes, and who watches."""
+        """Return the numbers of keys, expiring keys and watchers, and list the first watchers."""
         watchers = self._subscriptions.everybody()
         return {
             "size": len(self._values),
@@ -592,21 +640,25 @@ class MapMachine(HistoryMachine):
         }
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """Remove a key whose time has come."""
+        """Remove a key whose expiry is due."""
         time = self._expiries[key][0]
         now = wall_now(context) if time >= WALL else context.time
         assert time <= now, f"{key!r}: {time} is after {now}"
         self._remove(context, key, "expired")
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget what the session subscribed to, and remove what it owned."""
+        """Remove an ended session's subscriptions and the keys that it owned."""
         self.cut_subscriptions(context, session)
         owned = self._owned.get(session)
         if owned:
             self._remove_many(context, sorted(owned), "left")
 
     def _remove_many(self, context: Context, keys: list[str], kind: str) -> None:
-        """Remove keys, and tell of each; where that is too much, have watches look anew."""
+        """Remove keys, and publish an event of `kind` for each.
+
+        If there are too many keys or events, publish one MISSED instead, which makes watches
+        reload.
+        """
         context.worked(len(keys))
         is_told = len(keys) <= CLEAR_KEYS_MAX and self._subscriptions.are_few(keys, EVENTS_MAX)
         for key in keys:
@@ -616,21 +668,22 @@ class MapMachine(HistoryMachine):
             self._folkmoot_record(context, MISSED)
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the keys that go with a session."""
+        """Return the number of keys that a session owns."""
         return {"keys": len(self._owned.get(session, ()))}
 
     def keeps_open(self, context: Context, session: int) -> bool:
-        """Say whether the session owns a key."""
+        """Return whether the session owns a key."""
         return session in self._owned
 
     def idle(self) -> bool:
-        """Say whether there is no key, subscription or setting."""
+        """Return whether there is no key, subscription or setting."""
         return not (self._values or self._subscriptions or self.folkmoot_is_configured)
 
     def snapshot(self) -> object:
-        """Return all keys in order, the subscriptions, who owns which keys, and any history.
+        """Return all keys in order, the subscriptions, the keys' owners, and any history.
 
-        A key is [key, value, version, ordinal], and with an expiry log time, index and ordinal.
+        Each key is [key, value, version, ordinal], followed by the fields of its `Expiry` if it has
+        one.
         """
         values, versions = self._values, self._versions
         ordinals, expiries = self._ordinals, self._expiries
@@ -647,7 +700,7 @@ class MapMachine(HistoryMachine):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take back values, expiries or a subscription."""
+        """Restore the live values, expiries or subscription of one retained log entry."""
         if name in SETS:
             for ordinal in ordinals:
                 if ordinal:
@@ -663,7 +716,9 @@ class MapMachine(HistoryMachine):
             self.restore_subscription(context, args)
         else:
             if name not in (KEPT, "set_many") and not self.__module__.startswith("folkmoot."):
-                name = "set"  # an application's subclass has never needed to restate
+                # For compatibility, an application's subclass need not call `restate`. Its own
+                # commands are read as if they had the arguments of `set`.
+                name = "set"
             count, ttl, parts = living(name, args, ordinals)
             is_large = len(self._values) >= PLAIN_MAX
             for position, decoded, value, expires in parts:
@@ -679,7 +734,7 @@ class MapMachine(HistoryMachine):
     def trim(
         cls, name: str, args: list[object], ordinals: Sequence[int]
     ) -> tuple[str, list[object]]:
-        """Leave out values that are superseded, and keys of which nothing lives."""
+        """Drop a retained entry's superseded values, and keys with no live value or expiry."""
         return trimmed(name, args, ordinals)
 
     def _is_expired(self, context: QueryContext, key: str) -> bool:
@@ -694,7 +749,10 @@ class MapMachine(HistoryMachine):
         return max(expiry[0] - now, 1)
 
     def _matches(self, context: Context, key: str, if_version: int, if_value: bytes | None) -> bool:
-        """Return whether a key exists, with `if_value` if given. Raises for another version."""
+        """Return whether a key exists and, when `if_value` is given, has that value.
+
+        Raises ConditionFailed if `if_version` does not match.
+        """
         if if_version != ANY:
             self._check_version(context, key, if_version)
         return self.contains(context, key) and if_value in (None, self._values[key])
@@ -727,13 +785,14 @@ class MapMachine(HistoryMachine):
             sessions = self._subscriptions.matching(key)
             if sessions:
                 context.publish(sessions, "set", [key, value, before])
-        if (history := self._folkmoot_history) is not None:  # `_folkmoot_record`, without the call
+        # This is `_folkmoot_record`, inlined to save a call on every write.
+        if (history := self._folkmoot_history) is not None:
             run = context.index, context.time, "set", ((key, value, before),)
             if history.add(run, len(key) + len(value) + len(before or b"")):
                 self._folkmoot_report(context, history)
 
     def _folkmoot_put_all(self, context: Context, values: dict[str, bytes], ttl: int) -> None:
-        """Do what `_limit` and `_put` do for each key, with fewer calls."""
+        """Set many values and expiries, like `_limit` and `_put` for each key but faster."""
         if ttl != KEEP and (ttl or self._expiries):
             for ordinal, key in enumerate(values, len(values)):
                 self._limit(context, key, ttl, ordinal)
@@ -767,14 +826,17 @@ class MapMachine(HistoryMachine):
         self._folkmoot_record_sets(context, payloads, sum(map(len, values)) + new_bytes + old_bytes)
 
     def _folkmoot_shard(self) -> None:
-        """Prepare for many more keys. An application's subclass may rely on real dicts."""
+        """Split a large map's dicts into shards, so that resizing one does not pause the server.
+
+        Applications' subclasses are not sharded, because they may rely on real dicts.
+        """
         if is_built_in(type(self)):
             self._values, self._versions = sharded(self._values), sharded(self._versions)
             self._ordinals, self._expiries = sharded(self._ordinals), sharded(self._expiries)
             self._owners = sharded(self._owners)
 
     def _check_room(self, context: Context, key: str) -> None:
-        """Raise where the calling session cannot own a key."""
+        """Raise if another live session owns the key, or the caller would own too many keys."""
         session = context.session
         owner = self._owners.get(key, session)
         if owner != session and context.lives(owner) and not self._is_expired(context, key):
@@ -810,7 +872,10 @@ class MapMachine(HistoryMachine):
             self._folkmoot_record(context, kind, ((key, value),), len(key) + len(value))
 
     def _limit(self, context: Context, key: str, ttl: int, ordinal: int = 0) -> None:
-        """Set the key's expiry, which this entry owns as `ordinal`, or end the one that it has."""
+        """Replace a key's expiry, or remove it if `ttl` is `FOREVER`.
+
+        A new expiry is item `ordinal` of the current log entry.
+        """
         before = self._expiries.pop(key, None)
         if before is not None:
             context.supersede(before[1], before[2])

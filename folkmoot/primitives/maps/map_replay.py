@@ -1,11 +1,12 @@
 """Watches that catch up from a map's history. `history_machine.py` is the server side.
 
-A cut watch keeps its buffer and notes its position. Once the buffer is read, it repeats this step:
+A watch that starts to miss events keeps its buffer and records its position. Once the application
+has read the buffer, the watch repeats these steps:
 
-    1. subscribe, unless that still stands, and buffer live events
-    2. read the next page of the history, at some index r; the events up to r have then arrived
-    3. if the page is the last and no live event was lost, continue with the live events after r;
-       otherwise drop them, because a later page has them
+    1. Subscribe, unless the subscription is still active, and buffer live events.
+    2. Read the next page of the history, at some index r. The events up to r have then arrived.
+    3. If the page is the last and no live event was lost, continue with the live events after r.
+       Otherwise drop the live events, because a later page contains them.
 
 If the history lacks a change, the watch falls back to a `Resync`.
 """
@@ -48,7 +49,10 @@ class ReplayPage(NamedTuple):
     events: list[WatchEvent]
     revision: int
     next: Literal["page", "live", "gap"]
-    """Only a page before a gap can end inside a write or a transaction."""
+    """What follows this page: another page, live events, or a gap in the history.
+
+    Only a page before a gap can end inside a write or a transaction.
+    """
 
 
 class Replay:
@@ -68,7 +72,8 @@ class Replay:
             fetched = self._fetched
             if not self._cursor:
                 return self._take(len(fetched), index)
-            # All entries of a transaction have the same log time.
+            # Hold back the runs with the latest log time. All entries of a transaction share one
+            # log time, so these runs may be part of a transaction that is not fully fetched.
             if fetched and (end := bisect_left(fetched, _TIME(fetched[-1]), key=_TIME)):
                 return self._take(end, _REVISION(fetched[end - 1]))
         return ReplayPage([], self._revision, "gap")
@@ -131,13 +136,17 @@ class ReplayWatch(Watch[C]):
         super().__init__(resource, source, initial=initial, buffer=buffer, follow=follow)
         self._since = since
         self._replay: Replay | None = None
-        """Set while the watch is behind. It continues after the last buffered event."""
+        """The history reader, while the watch catches up.
+
+        It starts after the last buffered event.
+        """
         self._complete: int | None = None
-        """A revision up to which no event is missing. None while only a `Resync` can follow."""
+        """A revision up to which no event is missing, or None if the watch needs a `Resync`."""
 
     async def _open(self) -> None:
         await super()._open()
-        if self._since is not None and not self._initial:  # a forked child starts with the state
+        # Both are set only in a forked child, which starts with the current state instead.
+        if self._since is not None and not self._initial:
             self._start_over()
             if self._since <= self.revision:
                 self.revision = self._complete = self._since
@@ -169,7 +178,8 @@ class ReplayWatch(Watch[C]):
 
     async def _catch_up(self, replay: Replay) -> C | None:
         """Buffer the next page of the history, or return it as a batch."""
-        events = list(self._buffer)  # the start of a batch
+        # Any events still buffered are the beginning of a batch that this page continues.
+        events = list(self._buffer)
         live: list[WatchEvent] = []
         is_live = False
         try:
@@ -188,7 +198,8 @@ class ReplayWatch(Watch[C]):
         elif self._make_batch is not None:
             self._refill(live)
             self.revision, self._wants_batch = page.revision, False
-            with self._starting_over_on_error():  # even an empty batch makes a view current
+            # Deliver even an empty batch, because it marks a view as up to date.
+            with self._starting_over_on_error():
                 return cast("C | None", await self._make_batch(events, page.revision))
         return None
 

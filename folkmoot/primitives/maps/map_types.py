@@ -1,4 +1,4 @@
-"""The plain frozen data that a map and its watches answer with, and the rules for keys.
+"""The immutable results and events of a map, and the validation of keys.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -103,7 +103,7 @@ class Range:
 
     @classmethod
     def of_key(cls, key: str) -> Range:
-        """Return the range that is one key."""
+        """Return the range that contains only `key`."""
         return cls(key, key, key + "\0")
 
     def __contains__(self, key: str) -> bool:
@@ -111,14 +111,14 @@ class Range:
         return below and key >= self.start and key.startswith(self.prefix)
 
     def filter(self) -> Filter:
-        """Return a filter that covers the range, and as little else as is simple to say."""
+        """Return a key or prefix filter that covers the range. It may match other keys too."""
         if self == Range.of_key(self.start):
             return KEY, self.start
         return PREFIX, self.prefix[:PREFIX_LENGTH_MAX]
 
 
 def check_key(key: object, bytes_max: int, where: str) -> None:
-    """Raise UsageError unless a key is text, TooLarge where it is too long."""
+    """Raise UsageError if a key is not a string, or TooLarge if it exceeds `bytes_max`."""
     if not isinstance(key, str):
         raise UsageError(f"{where}: key {key!r} is of type {type(key).__name__}: keys are str")
     size_bytes = len(key.encode(errors="replace"))

@@ -1,7 +1,7 @@
-"""The watch of a map: its changes, and what it holds when changes were missed.
+"""The map's `Source` for watches: decodes events, and reads the contents for a `Resync`.
 
-Used by `map.py`; driven by `watching/watch.py`. No clock, no randomness, and no I/O but what
-the resource does.
+`map.py` creates the source, and `watching/watch.py` calls it. Its only I/O is queries to the
+resource.
 """
 
 from __future__ import annotations
@@ -25,19 +25,22 @@ MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
 
 
 class _Unfrozen(Changed[V]):
-    """A `Changed` under construction. Plain assignments take half the time of a frozen class's."""
+    """A mutable `Changed`, whose class is switched to `Changed` once its fields are set.
+
+    Plain assignments take half as long as the frozen class's constructor.
+    """
 
     __slots__ = ()
     __init__, __setattr__, __delattr__ = object.__init__, object.__setattr__, object.__delattr__
 
 
 class MapSource(Generic[V]):
-    """A range of a map, for its watches: what an event means, and what the range holds now."""
+    """Supplies a watch with the decoded events and current contents of a range of a map."""
 
     events: Mapping[str, bool] = EVENTS
 
     def __init__(self, resource: ResourceHandle, where: Range, values: Values[V]) -> None:
-        """Raises TooLarge for a prefix that no filter can have."""
+        """Raise TooLarge if the range's prefix is too long to subscribe to."""
         if len(where.prefix) > PREFIX_LENGTH_MAX and where.filter()[0] == PREFIX:
             raise TooLarge(
                 f"a prefix of {len(where.prefix)} characters: {PREFIX_LENGTH_MAX} can be watched, "
@@ -49,7 +52,7 @@ class MapSource(Generic[V]):
         self.values = values
 
     def change(self, event: WatchEvent) -> MapChange[V]:
-        """Return what the reader of a watch gets."""
+        """Decode an event into `Changed` or `Deleted`, or an empty `Resync` for "cleared"."""
         values = self.values
         if event.kind == "set":
             key, data, old = event.payload[0], event.payload[1], event.payload[-1]

@@ -1,9 +1,9 @@
-"""SortedMap: a map that is asked for what lies at its ends, or next to a key.
+"""SortedMap: a map that can find its first and last keys, and the neighbors of a key.
 
-All that a map promises holds here as well. Keys are in the order of their code points: write
-numbers and times so that this is theirs, as in f"{number:012}" and `time.isoformat()`.
+The guarantees in `map.py` apply. Keys sort by code point, so format numbers and times to sort
+correctly as strings, as in f"{number:012}" and `time.isoformat()`.
 
-The machine behind it is in `sorted_map_machine.py`.
+The state machine is in `sorted_map_machine.py`.
 """
 
 from __future__ import annotations

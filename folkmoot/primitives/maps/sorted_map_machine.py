@@ -1,6 +1,8 @@
-"""The sorted map's replicated half: a map, and what lies at its ends or next to a key.
+"""The sorted map's state machine: a map with operations that use the order of its keys.
 
-Pure: no I/O, no clock, no randomness. `sorted_map.py` is the other half.
+Pure: no I/O, no clock, no randomness. The proxy is in `sorted_map.py`.
+
+The state, events and invariants are those of `map_machine.py`.
 
     commands   those of a map; pop_end(last) -> [revision, key or nil, value or nil]
     queries    those of a map; nearest(key or nil, above, inclusive) -> [key, value], or nil
@@ -15,7 +17,7 @@ Found = tuple[str, bytes]
 
 
 class SortedMapMachine(MapMachine):
-    """A map whose keys are asked for by their order."""
+    """A map that can remove its first or last key, and find the key nearest to a given one."""
 
     type_name = "sorted_map"
     can_be_tried = True
@@ -25,7 +27,7 @@ class SortedMapMachine(MapMachine):
     @command
     @frees
     def pop_end(self, context: Context, last: bool) -> tuple[int, str | None, bytes | None]:
-        """Remove the first key, or the last."""
+        """Remove the first key, or the last if `last` is set. Returns (revision, key, value)."""
         key = self._keys.last() if last else self._keys.first()
         if key is None:
             return context.index, None, None
@@ -42,7 +44,11 @@ class SortedMapMachine(MapMachine):
         above: bool,
         inclusive: bool,
     ) -> Found | None:
-        """Return the next key above or below one, perhaps itself; None: the first, or the last."""
+        """Return the nearest (key, value) above or below `key`, or None if there is none.
+
+        With `inclusive`, `key` itself can match. If `key` is None, return the first item when
+        `above` is set, and otherwise the last.
+        """
         keys = self._keys
         if key is None:
             found = keys.first() if above else keys.last()

@@ -21,7 +21,7 @@ D = TypeVar("D")
 
 
 class Encoded:
-    """A value that is unread, mutable or undecodable.
+    """A view's placeholder for a value that is not yet decoded, is mutable, or cannot be decoded.
 
     Unread values that were loaded together share one instance, whose data is a dict. An object for
     each key would make the garbage collector pause for long while a large view loads.
@@ -34,7 +34,7 @@ class Encoded:
         self._copy: Callable[[], Any] | None = None
 
     def read(self, items: dict[str, Any], key: str) -> Any:
-        """Decode it, and store the result in `items` if readers can share it."""
+        """Return the decoded value of `key`, and cache it in `items` if it is immutable."""
         if self._copy is not None:
             return self._copy()
         if isinstance(self._data, dict):
@@ -67,7 +67,7 @@ class State:
 
 
 class Deferred:
-    """Stands in for a `State` that must be opened first, or whose absence is an error.
+    """Stands in for the `State` of a view that is not open. Access opens the view or raises.
 
     This keeps all checks out of the read path of an open view.
     """

@@ -90,7 +90,10 @@ class _Copy:
         return State(self._items, revision)
 
     async def _load(self, parts: Iterable[Iterable[tuple[str, bytes]]]) -> None:
-        """Fill an empty copy, one dict after the other, so that no step has to enlarge both."""
+        """Fill an empty copy in steps, yielding to the event loop between them.
+
+        `_data` is filled before `_items`, so that no single step has to resize both dicts.
+        """
         loaded: list[dict[str, bytes]] = []
 
         def add_data(items: Iterable[tuple[str, bytes]]) -> None:
@@ -150,7 +153,7 @@ class StateWatch(ReplayWatch[State]):
 
     @property
     def resource(self) -> ResourceHandle:
-        """The resource that it currently watches."""
+        """The watched resource, which changes if the watch follows a deletion."""
         return self._resource
 
     @property
@@ -165,8 +168,9 @@ class StateWatch(ReplayWatch[State]):
 
 
 class _Followers:
-    """Tells a resource's views of state changes. Each listener is called for every event, so the
-    views share this one.
+    """Forwards changes of the connection state to all views of one resource.
+
+    The resource calls each of its listeners for every event, so the views share a single listener.
     """
 
     def __init__(self, resource: ResourceHandle) -> None:
@@ -223,7 +227,7 @@ class Follower:
         )
 
     async def open(self, publish: Callable[[State | Deferred], object] = bool) -> None:
-        """Load the contents and start following them. Does nothing if it is open."""
+        """Load the contents and start following changes. Does nothing if already open."""
         if isinstance(self.state, State):
             return
         if self._is_closed:
@@ -265,7 +269,9 @@ class Follower:
                     raise self.error.with_traceback(None)
                 self._changed = changed = self._changed or anyio.Event()
                 if committed >= revision:
-                    self._watch.advance()  # no event comes for a write to other keys
+                    # Writes to other keys send no event, so request a batch to advance the
+                    # revision.
+                    self._watch.advance()
                     await changed.wait()
                 else:
                     with real_time.move_on_after(_POLL_S):
@@ -301,7 +307,10 @@ class Follower:
                 raise
 
     async def _follow_codec(self) -> None:
-        """Decode again if the resource's codec record changes, which is no event of a watch."""
+        """Poll for a change of the resource's codec, and have the values decoded again after one.
+
+        Polling is needed because watches receive no event for such a change.
+        """
         shelter_task()
         while not self._is_closed:
             if self._copy.has_new_codec:

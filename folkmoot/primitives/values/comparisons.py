@@ -30,7 +30,10 @@ _COLLECTING: ContextVar[Comparisons | None] = ContextVar("comparisons", default=
 
 
 def expected_bytes(values: Values[Any], data: bytes, read: ReadStored) -> bytes:
-    """Return the bytes that the next command should compare: `data`, except in a retry."""
+    """Return the bytes that the next command should compare with the stored value.
+
+    This is `data`, unless a transaction is being retried with another encoding of the same value.
+    """
     comparisons = _COLLECTING.get()
     return data if comparisons is None else comparisons.register(values, data, read)
 
@@ -52,7 +55,7 @@ class Comparisons:
 
     def __init__(self) -> None:
         self.position = 0
-        """The position of the operation that is being collected."""
+        """The position, within the transaction, of the operation that is being collected."""
         self._by_position: dict[int, _Comparison] = {}
 
     def __enter__(self) -> None:
@@ -81,7 +84,8 @@ class Comparisons:
         for earlier in calls[:position]:
             if earlier.target is call.target:
                 candidates += _bytes_in(unpack(earlier.body))
-                # It may overwrite or remove a candidate, which would then be rejected forever.
+                # The earlier command may overwrite or remove the stored candidate. Never retry the
+                # same bytes, or the transaction would be rejected and resent forever.
                 comparison.rejected.add(comparison.data)
         wanted = values.essence(comparison.data)
         for candidate in candidates:

@@ -109,22 +109,22 @@ class PreEncoded:
 
 
 class ResourceCodec(NamedTuple):
-    """A `codec=` argument that is bound to a resource's record."""
+    """A `codec=` argument, together with the resource whose recorded codec it may follow."""
 
     target: Target
     explicit: Any
-    """None to follow the record."""
+    """The codec that the caller passed, or None to use the resource's recorded codec."""
 
 
 SMALL_BYTES = 64
-"""A value of so many bytes is never too large; were it, the servers would say so."""
+"""Values up to this size skip the client's size check. The servers still enforce the limit."""
 TYPES_CACHED_MAX = 256
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
-"""Types whose equal values are always equal bytes."""
+"""Types for which equal values always have identical encodings."""
 UNSUPPORTED_VALUE = "_unsupported_value"
-"""The attribute of a codec's UsageError that states the problem without the Python advice."""
+"""The attribute of an encoding UsageError that holds its message without advice on Python."""
 _UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
-"""The MessagePack encoder's message, which repeats what ours says around the cause."""
+"""Extracts the cause from the MessagePack encoder's message, whose other text repeats ours."""
 
 
 class DecodeError(FolkmootError):
@@ -157,7 +157,7 @@ class Undecodable:
         raise DecodeError(self.error)
 
     def __getattr__(self, name: str) -> NoReturn:
-        # Not self.error: a copy in the making has none yet, and would come back to here.
+        # While an instance is being copied it has no `error` yet, so `self.error` would recurse.
         raise AttributeError(object.__getattribute__(self, "error"), name=name, obj=self)
 
 
@@ -191,7 +191,11 @@ class Values(Generic[V]):
             self._codecs, self._state = _Codecs(type, given, follows=False), CodecState()
             self._state.is_settled = True
         self._derive_key: Callable[[str, bytes], str] | None = None
-        """Recomputes a command's first argument, if that depends on the essence of its value."""
+        """Recomputes a command's key after its value is converted to another codec.
+
+        It takes the old key and the value's canonical bytes. `MultiMap` sets it, because its keys
+        contain a digest of the value.
+        """
         self._limit = bytes_max
         self._where = where
 
@@ -244,7 +248,8 @@ class Values(Generic[V]):
         if not are_bytes or max(map(len, encoded), default=0) > self._limit():
             for key, data in zip(values, encoded, strict=True):
                 self._check_encoded(key, data)
-        # Only in a mix of JSON and MessagePack do these two depend on the value.
+        # `_announce` and `_note_conflict` depend on the value only if JSON and MessagePack can be
+        # mixed. In the other cases, calling them for the first value is enough.
         if not self._state.is_settled:
             for data in encoded[:1] if self._codecs.follows else encoded:
                 self._announce(codec, data)
@@ -344,7 +349,10 @@ class Values(Generic[V]):
         return self._state.followed == "json" and self._codecs.can_mix
 
     def _other_essence(self, value: V) -> bytes | None:
-        """Return the essence that the other codec of a mixed resource gives the value."""
+        """Return a value's canonical bytes in the other codec of a JSON and MessagePack mix.
+
+        Returns None if the codecs are not mixed, or if the other codec cannot encode the value.
+        """
         if self._is_mixed():
             other = self._codecs[DEFAULT_CODEC] if self._codecs.follows else self._codecs.json
             with suppress(Exception):
@@ -377,7 +385,7 @@ class Values(Generic[V]):
         return ""
 
     def _note_conflict(self, codec: str, data: bytes) -> None:
-        """Have the write log a warning if its encoding differs from the record."""
+        """Make the write log a warning if its codec differs from the resource's recorded codec."""
         used = self._codecs.record
         if self._codecs.follows and codec == "json" and mixed_codecs.is_msgpack(data):
             used = DEFAULT_CODEC
@@ -385,16 +393,21 @@ class Values(Generic[V]):
             self._state.unchecked = used
 
     def _announce(self, codec: str, data: bytes) -> None:
-        """Tell the next command how its values were encoded."""
+        """Record, for the next command, which codec encoded its values and how to convert them.
+
+        They need conversion if the resource turns out to have a different recorded codec.
+        """
         state, codecs = self._state, self._codecs
         direct = DIRECT_CALL.get()
         if direct is not None and direct.resource.target.codec is state:
-            state = direct  # it has its own `pending`
+            # A call that runs in the application's thread keeps its own `pending` encoding.
+            state = direct
         if codecs.follows:
             state.pending = Encoding(codec, partial(self._convert_args, codec, data))
         elif codecs.can_mix and (
             mixed_codecs.depends_on_record(data)
-            or (state.pending and state.pending.convert is mixed_codecs.respell)  # an earlier value
+            # An earlier value of the same command may already need this conversion.
+            or (state.pending and state.pending.convert is mixed_codecs.respell)
         ):
             state.pending = Encoding(codec, mixed_codecs.respell)
         else:
@@ -410,7 +423,10 @@ class Values(Generic[V]):
         return tuple(converted)
 
     def _convert(self, argument: Any, source: str, codec: str) -> Any:
-        """Return an argument with all its encoded values, which are its bytes, in another codec."""
+        """Convert the encoded values in a command argument from codec `source` to `codec`.
+
+        Every `bytes` object in the argument is taken to be an encoded value.
+        """
         if source == codec or not self._codecs.can_mix:
             return argument
         if not self._codecs.follows:
@@ -471,17 +487,20 @@ class Encoded:
 
 
 class _Codecs(dict[str, Functions]):
-    """A proxy's functions for each codec that the record may call for."""
+    """Maps each codec that a resource may have recorded to the functions that a proxy then uses."""
 
     def __init__(self, kind: object, explicit: Any, *, follows: bool) -> None:
         self[DEFAULT_CODEC] = _shared_functions(kind, DEFAULT_CODEC if follows else explicit)
         self._kind = kind
         self.follows = follows
         self.can_mix = follows or explicit == DEFAULT_CODEC
-        """Whether the proxy reads both JSON and MessagePack if the record is JSON."""
+        """Whether the proxy reads both JSON and MessagePack if the recorded codec is JSON."""
         self.is_built_in = follows or (type(explicit) is str)
         self.record = ""
-        """What an explicit codec records. Raw access is to values of any codec, so it has none."""
+        """The codec name that this proxy records on the resource, or "" for none.
+
+        Only an explicit codec is recorded, and "bytes" is not: it can access values of any codec.
+        """
         if isinstance(explicit, PreEncoded):
             self.record = explicit.name
         elif explicit not in (None, "bytes"):
@@ -495,7 +514,8 @@ class _Codecs(dict[str, Functions]):
             self[codec] = self._built_in(codec) if self.follows else self[DEFAULT_CODEC]
         return self[codec]
 
-    @property  # `cached_property` has a lock, which a caller must not share with the event loop
+    # Not a `cached_property`, whose lock an application thread must not share with the event loop.
+    @property
     def json(self) -> Functions:
         """The functions for JSON alone."""
         return self._built_in("json")
@@ -534,7 +554,7 @@ def _cached_functions(kind: Hashable, _spelling: str, codec: str) -> Functions:
 
 
 def _functions(kind: object, codec: Any) -> Functions:
-    """Return the codec's name, and how it encodes and decodes."""
+    """Build the `Functions` for a codec and an optional value type, `kind`."""
     if codec == "bytes":
         if kind not in (None, bytes):
             raise UsageError(f'codec="bytes" stores bytes, not {_type_name(kind)}')
@@ -616,7 +636,7 @@ def _cannot_merge(stored: bytes, data: bytes) -> NoReturn:
 
 
 def _to_json(value: object) -> bytes:
-    # Sorted keys: equal values are equal bytes, which replace(if_value=) compares.
+    # Sort the keys so that equal values have identical bytes, which replace(if_value=) compares.
     try:
         text = json.dumps(
             value, ensure_ascii=False, allow_nan=False, sort_keys=True, default=json_default

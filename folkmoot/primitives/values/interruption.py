@@ -1,4 +1,4 @@
-"""Keeps the exceptions of signal handlers apart from codecs.
+"""Distinguishes exceptions raised by signal handlers from the errors of codecs.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -22,9 +22,9 @@ class SafeThread:
     """A thread in which no signal handler runs. `folkmoot.sync` sets both of its functions."""
 
     is_elsewhere: Callable[[], bool] = bool
-    """Returns whether there is one, and it is not the current thread."""
+    """Returns whether a safe thread exists and is not the current thread."""
     evaluate: Callable[[Callable[[], Any]], Any]
-    """Calls a function there."""
+    """Calls a function in the safe thread, and returns its result."""
 
 
 def uninterrupted(function: Callable[..., R], *args: object) -> R:
@@ -38,8 +38,9 @@ def uninterrupted(function: Callable[..., R], *args: object) -> R:
 def raise_interruption(error: Exception, function: Callable[[Any], object], value: object) -> None:
     """Raise a signal handler's exception, if that made `function(value)` fail with `error`.
 
-    An exception that does not recur did not come from the function. It is tried in the safe thread,
-    and then in this one, because a validator may depend on thread-local state.
+    The call is repeated: an exception type that does not recur did not come from the function. It
+    is repeated in the safe thread and, if it succeeds there, in the current thread too, because a
+    validator may depend on thread-local state.
     """
     if DIRECT_CALL.get() is not None and SafeThread.is_elsewhere():
         own = uninterrupted(_failures_of, function, value)

@@ -51,12 +51,19 @@ def unambiguous(data: bytes) -> bytes:
 
 
 def depends_on_record(data: bytes) -> bool:
-    """Return whether MessagePack bytes are one of the ten integers, in either form."""
+    """Return whether `data` is one of the MessagePack integers 48 to 57, in one or two bytes.
+
+    Their one-byte forms are also JSON digits, so the right form depends on the recorded codec.
+    """
     return len(data) <= 2 and is_ambiguous(data.removeprefix(_UINT8))
 
 
 def respell(argument: Any, record: str) -> Any:
-    """Return an argument with its MessagePack values, which are its bytes, in a record's form."""
+    """Rewrite the encoded integers 48 to 57 in a command argument for the recorded codec.
+
+    They take two bytes if `record` is "json", and otherwise one. Every `bytes` object in the
+    argument is taken to be a MessagePack value.
+    """
     if isinstance(argument, list | tuple):
         return tuple(respell(one, record) for one in argument)
     if isinstance(argument, dict):

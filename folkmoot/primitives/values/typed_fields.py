@@ -3,9 +3,10 @@
 Pure: no I/O, no clock, no randomness; only `resolve_names` changes the classes that it is given.
 For `typed_values.py`, and imported only with it.
 
-A LATE field is one that `__init__` does not take (`init=False`), which cattrs leaves out. It is
-stored like any other, and set when the object has been made. Data may lack it. It is left to the
-class where it is no part of the value: it is not compared, or its type has no plain form.
+A *late* field is one that `__init__` does not take (`init=False`). cattrs omits such fields, but
+the hooks here store them and assign them after construction. Stored data may lack a late field. A
+late field is not stored if it is excluded from comparisons, or if its type cannot be converted to
+plain data.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from folkmoot.primitives.values.interruption import uninterrupted
 ABSENT: Any = object()
 """The value of a late field that was never set, and the default of a field that has none."""
 _MADE: Any = object()
-"""The default of a field that has a factory."""
+"""A marker that stands for the default of a field with a default factory."""
 
 
 @lazy_attrs.frozen
@@ -36,13 +37,13 @@ class _Field:
 
 
 def has_fields(kind: object) -> bool:
-    """Say whether it is an attrs class or a dataclass, perhaps with type arguments."""
+    """Return whether `kind` is an attrs class or a dataclass, possibly with type arguments."""
     origin = get_origin(kind) or kind
     return isinstance(origin, type) and (attrs.has(origin) or dataclasses.is_dataclass(origin))
 
 
 def field_types(kind: object) -> dict[str, object]:
-    """Return the types of a class's fields; none where they cannot be told."""
+    """Return the types of a class's fields, or an empty dict if they cannot be resolved."""
     try:
         hints = get_type_hints(kind) if isinstance(kind, type) else {}
     except Exception:  # noqa: BLE001 - a name that is not defined, mostly
@@ -51,12 +52,12 @@ def field_types(kind: object) -> dict[str, object]:
 
 
 def is_compared(kind: type, name: str) -> bool:
-    """Say whether a field counts when two objects of its class are compared."""
+    """Return whether a field counts when two objects of its class are compared."""
     return any(field.name == name and field.is_compared for field in _fields(kind))
 
 
 def resolve_names(kind: object) -> None:
-    """In all classes that a type is made of, put the types in the place of quoted names.
+    """Resolve quoted type names in the fields of every class that `kind` refers to.
 
     cattrs does so for `"list[Line]"`, but not for `list["Line"]`. This changes the `type` of the
     caller's fields, as `attrs.resolve_types` does.
@@ -75,15 +76,15 @@ def resolve_names(kind: object) -> None:
 
 
 class Fields:
-    """Has a converter store late fields.
+    """Registers the cattrs hooks that store and restore `init=False` fields.
 
-    With `is_brief` it leaves out fields that are at their default, so that the data of a value
-    stays the same when its class gains one. Such data is for comparing, and is never stored.
+    With `is_brief`, the converter omits fields that have their default value, so a value's data
+    stays the same when its class gains such a field. That data is only compared, never stored.
     """
 
     def __init__(self, converter: cattrs.Converter, *, is_brief: bool) -> None:
         self._converter = converter
-        # Looked up at the first value: a class may be made of itself, and has no hooks before.
+        # Resolve late fields on first use, because a recursive class has no hooks before then.
         self._late = cache(partial(uninterrupted, self._late_types))
         self.stored: Callable[[Any], list[str]] = cache(self._stored_names)
         """The names of a class's fields that are stored."""
@@ -113,7 +114,8 @@ class Fields:
             self._converter.get_structure_hook(kind)
         except Exception:  # noqa: BLE001 - it comes from the caller's class
             return False
-        return all(map(self._has_form, get_args(kind)))  # of `X | None`, cattrs looks at X later
+        # Check the type arguments too: for `X | None`, cattrs looks up X only when it is used.
+        return all(map(self._has_form, get_args(kind)))
 
     def _reader(self, kind: Any) -> Callable[[Any, Any], object]:
         make = self._converter.gen_structure_attrs_fromdict(kind)
@@ -121,7 +123,8 @@ class Fields:
         def read(data: Any, _: object) -> object:
             value = make(data, kind)
             for name, inner in self._late(kind).items():
-                if name in data:  # and not by setattr: the class may be frozen
+                # Bypass the class's `__setattr__`, because the class may be frozen.
+                if name in data:
                     object.__setattr__(value, name, self._converter.structure(data[name], inner))
             return value
 
@@ -141,7 +144,7 @@ class Fields:
 
     def _brief_writer(self, kind: Any) -> Callable[[object], dict[str, Any]]:
         take_apart, hints = self._writer(kind), field_types(get_origin(kind) or kind)
-        # A Literal may be all that tells the classes of a union apart.
+        # Keep Literal fields even at their default: they may be all that identifies a union member.
         fields = [one for one in _fields(kind) if get_origin(hints.get(one.name)) is not Literal]
 
         def write(value: object) -> dict[str, Any]:
@@ -150,7 +153,8 @@ class Fields:
                 name, default = field.name, field.default
                 if name not in data:
                     continue
-                if default is _MADE:  # which is not called: it may give something else tomorrow
+                # Do not call the factory, whose result may vary. Only empty containers count.
+                if default is _MADE:
                     is_default = data[name] in ([], {})
                 else:
                     part = getattr(value, name)
@@ -183,7 +187,7 @@ def _has_late(kind: object) -> bool:
 
 
 def _filled(kind: Any, given: dict[object, object]) -> Any:
-    """Return a type with its type variables replaced: by what is given, or else by Any."""
+    """Return a type with its type variables replaced from `given`, or by Any if missing there."""
     if isinstance(kind, TypeVar):
         return given.get(kind, Any)
     variables = getattr(kind, "__parameters__", ()) if get_origin(kind) else ()

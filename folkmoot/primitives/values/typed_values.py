@@ -1,22 +1,27 @@
-"""Typed values: attrs classes, dataclasses, models and types made of these, as plain data.
+"""Converts values of a declared type, such as a dataclass or model, to plain data and back.
 
-Pure: no I/O, no clock, no randomness. Imported only where a proxy has a `type=`: it loads cattrs.
+Pure: no I/O, no clock, no randomness. Imported only if a proxy has a `type=`, as it loads cattrs.
 
-The type is the caller's; the data names none, and nothing is ever imported because data says so.
-Reading is strict: a field declared int takes no "12", no True and no 1.0. Fields that the data has
-and the class has not are passed over, and fields with a default may be missing, so that programs of
-two versions can share a map.
+The caller supplies the type. Stored data never names a type, and never causes an import.
 
-What is written is read back at once, and refused unless it comes back as it was: cattrs writes
-whatever it can iterate or finds the fields in, and a class may change a field each time it is made.
-What has no plain form gets one:
+Decoding is strict: a field declared `int` rejects "12", True and 1.0. Stored fields that the class
+lacks are ignored, and fields with a default may be missing, so that two versions of a program can
+share a map.
 
-    datetime, date, time, UUID, Decimal, paths, IP addresses    text, as they print themselves
+An encoded value is immediately decoded again, and rejected if the round trip changes it. This is
+needed because cattrs encodes any object that is iterable or has the right attributes, and because a
+constructor may change a field each time it runs.
+
+Types that plain data lacks are stored as follows:
+
+    datetime, date, time, UUID, Decimal, paths, IP addresses    their standard string form
     timedelta                                                   seconds
-    sets                                                        lists, in order
-    enumerations                                                their values, or else their names
-    numbers as keys of a dict                                   text
-    what has no declared type, or a union with str              comes back as that text, or list
+    sets                                                        sorted lists
+    enums                                                       values if plain, otherwise names
+    numeric dict keys                                           strings
+
+In a field with no declared type, or in a union with `str`, such a value is read back as the stored
+string or list.
 """
 
 from __future__ import annotations
@@ -55,9 +60,9 @@ _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
 
 class Structure:
-    """A codec of one type: takes its values apart and puts them together.
+    """Converts the values of one type to plain data and back.
 
-    Raises UsageError for a type that cannot be.
+    The constructor raises UsageError if the type cannot be stored.
     """
 
     __slots__ = ("_brief", "_converter", "_exact", "_fields", "_kind", "_raw_bytes")
@@ -108,13 +113,17 @@ class Structure:
             raise ValueError("; ".join(cattrs.transform_error(error))) from error
 
     def essence(self, data: object) -> object:
-        """Return plain data that is equal for all data of one value, whichever version wrote it."""
+        """Return a canonical form of `data` for comparisons.
+
+        Fields at their default are omitted, so equal values match even if different versions of the
+        class wrote them.
+        """
         if self._brief is None:
             self._brief, _ = _converter(self._raw_bytes, is_brief=True)
         return self._brief.unstructure(self.put_together(data), unstructure_as=self._kind)
 
     def check(self, value: object, data: object) -> None:
-        """Raise TypeError unless the value comes back from what it was written as."""
+        """Raise TypeError unless decoding `data` reproduces `value`."""
         try:
             back = self.put_together(data)
         except Exception as error:
@@ -124,7 +133,7 @@ class Structure:
             raise TypeError(f"${loss}")
 
     def _loss(self, value: Any, back: Any) -> str:
-        """Say where and how what has come back differs; empty: nothing is lost."""
+        """Describe where and how the decoded `back` differs from `value`, or return ""."""
         if type(value) is not type(back) and type(back) in _LEAVES:
             value = plain_scalar(value)
         kind = type(value)
@@ -139,7 +148,8 @@ class Structure:
         if kind is type(back):
             return self._loss_of_fields(value, back) if has_fields(kind) else _change(value, back)
         if has_fields(kind):
-            is_kept = type(back) is dict  # no type was declared
+            # Without a declared type, an object is expected to be read back as a dict.
+            is_kept = type(back) is dict
         else:
             is_plain, plain = kind in _LEAVES or type(back) in _LEAVES, self._converter.unstructure
             is_kept = value == back or (is_plain and plain(value) == plain(back))
@@ -148,7 +158,8 @@ class Structure:
         return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
 
     def _loss_of_model(self, value: object, back: object) -> str:
-        if type(back) is dict:  # no type was declared
+        # Without a declared type, the model was read back as a dict.
+        if type(back) is dict:
             back = self._converter.structure(back, type(value))
         # Box(...) is read back as Box[int], which is a subclass.
         if not isinstance(back, type(value)):
@@ -168,7 +179,8 @@ class Structure:
 
     def _loss_of_items(self, value: Mapping[Any, Any], back: Mapping[Any, Any]) -> str:
         plain = self._converter.unstructure
-        if not value.keys() <= back.keys():  # where no type was declared they come back as text
+        # Keys without a declared type are read back as strings, so compare their plain forms.
+        if not value.keys() <= back.keys():
             value, back = ({plain(key): one[key] for key in one} for one in (value, back))
         for key, item in value.items():
             if key not in back:
@@ -191,7 +203,7 @@ class Structure:
         return ""
 
     def field_refused(self, value: object, encode: Callable[[object], bytes]) -> str:
-        """Name the field for which a value cannot be encoded; empty: it is not a field."""
+        """Return the name of the field that keeps `value` from being encoded, or "" if none."""
         if not self._exact or type(value) is not self._kind:
             return ""
         stored = self._fields.stored(self._kind)
@@ -205,7 +217,7 @@ class Structure:
         return ""
 
     def _refusal(self, kind: object) -> Exception | None:
-        """Why no value of a type can be stored; None: they can."""
+        """Return the error that keeps cattrs from converting a type, or None if it is supported."""
         try:
             self._converter.get_structure_hook(kind)
             self._converter.get_unstructure_hook(kind)
@@ -214,9 +226,9 @@ class Structure:
         return None
 
     def _at_fault(self, kind: object) -> tuple[str, object]:
-        """Return the field for which a type is refused, as a path, and the type that is to blame.
+        """Return the path and type of the field that makes `kind` unsupported.
 
-        That is the first that is refused while all that it is made of is not.
+        A breadth-first search finds the first unsupported type whose components are all supported.
         """
         waiting: list[tuple[str, object]] = [("", kind)]
         for path, whole in waiting:
@@ -226,14 +238,20 @@ class Structure:
             refused = [(where, part) for where, part in parts if self._refusal(part) is not None]
             if not refused:
                 return path, whole
-            seen = [part for _, part in waiting]  # a class may be made of itself
+            # Skip types that were already visited, because a class may refer to itself.
+            seen = [part for _, part in waiting]
             waiting += [(where, part) for where, part in refused if part not in seen]
         return "", kind
 
 
 def _change(value: object, back: object) -> str:
-    """Say how two leaves of one type differ. NaN, and a time in a repeated hour, equal nothing."""
-    if hasattr(value, "get_secret_value") and value != back:  # all secrets print alike
+    """Describe how a scalar changed in a round trip, or return "" if it did not.
+
+    The string forms are compared too, because NaN, and a datetime in an hour that daylight saving
+    repeats, do not equal their own decoded copies.
+    """
+    # Check secrets first, because they all have the same masked string form.
+    if hasattr(value, "get_secret_value") and value != back:
         return ": the secret would be stored masked; add a field serializer that reveals it"
     if value == back or str(value) == str(back):
         return ""
@@ -247,10 +265,12 @@ def _is_collection(value: object) -> bool:
 def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fields]:
     converter = make_converter(unstruct_collection_overrides={Set: _in_order})
     for kind in _PLAIN:
-        if raw_bytes or kind is not bytes:  # in JSON, cattrs makes text of bytes
+        # For JSON, keep cattrs's own hooks, which encode bytes as text.
+        if raw_bytes or kind is not bytes:
             converter.register_structure_hook(kind, _strict)
             converter.register_unstructure_hook(kind, _checked(kind))
-    converter.register_unstructure_hook(float, _checked(float, float))  # 1 is written as 1.0 is
+    # Convert an int in a float field, so that 1 and 1.0 have the same encoding.
+    converter.register_unstructure_hook(float, _checked(float, float))
     for printed in _PRINTED:
         converter.register_structure_hook(printed, _from_text)
         converter.register_unstructure_hook(printed, _checked(printed, str))
@@ -271,7 +291,9 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
 
 
 def _choose_hooks_uninterrupted(converter: cattrs.Converter) -> None:
-    """Look up new types in the safe thread. This must be registered last, so that it applies first.
+    """Make cattrs choose the hooks for new types in a thread that runs no signal handlers.
+
+    Register this last, so that it takes precedence over the other hook factories.
 
     cattrs ignores any exception while it chooses a hook, and would then keep the wrong one.
     """
@@ -288,7 +310,10 @@ def _choose_hooks_uninterrupted(converter: cattrs.Converter) -> None:
 
 
 def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
-    """Resolve them, which cattrs does not do where `from __future__ import annotations` stands."""
+    """Register hooks that resolve the field types of named tuples.
+
+    cattrs does not resolve them in modules that use `from __future__ import annotations`.
+    """
 
     def plain(kind: object) -> object:
         return tuple[tuple(get_type_hints(kind).values())]  # type: ignore[misc]
@@ -304,10 +329,10 @@ def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
 
 
 def _look_through_qualifiers(converter: cattrs.Converter) -> None:
-    """Take a TypedDict's `ReadOnly[X]` for X, which cattrs does not do."""
+    """Treat a TypedDict's `ReadOnly[X]`, `Required[X]` and `NotRequired[X]` as plain `X`."""
 
     def is_qualified(kind: object) -> bool:
-        # By name: typing has ReadOnly from Python 3.13 on, and typing_extensions before.
+        # Compare names, because ReadOnly comes from typing_extensions before Python 3.13.
         return getattr(get_origin(kind), "_name", "") in ("ReadOnly", "Required", "NotRequired")
 
     converter.register_structure_hook_func(
@@ -319,12 +344,13 @@ def _look_through_qualifiers(converter: cattrs.Converter) -> None:
 
 
 def _need_containers(converter: cattrs.Converter) -> None:
-    """Let an object and a list be made of nothing else.
+    """Require a dict to decode an object or mapping, and a list to decode a sequence or set.
 
-    cattrs makes a list of characters from a text, and from any text an object whose fields all have
-    defaults; else it names a field that is wrong, where there are no fields at all.
+    Otherwise cattrs would decode a string as a list of characters, or as an object whose fields all
+    have defaults. For other classes, its error would blame a field although the data has none.
     """
-    wrapped: set[object] = set()  # whose own hook is being looked up
+    # The types whose original hook is being looked up, and which must not be wrapped again.
+    wrapped: set[object] = set()
 
     def is_container(kind: object) -> bool:
         return kind not in wrapped and _container_of(kind) is not None
@@ -364,7 +390,7 @@ _NAMES: dict[type, str] = {
 
 
 def _container_of(kind: object) -> type | None:
-    """Return what values of this type are as plain data: dict, list, or None for neither."""
+    """Return the container that represents a type in plain data: dict, list or None."""
     origin = get_origin(kind) or kind
     if not isinstance(origin, type) or issubclass(origin, str | bytes | bytearray):
         return None
@@ -378,7 +404,7 @@ def _same(value: object) -> Any:
 
 
 def _checked(kind: type, write: Callable[[Any], object] = _same) -> Callable[[object], object]:
-    """Make a hook that writes only what will be taken back: or it is stored, and lost."""
+    """Return an encoding hook that rejects values of the wrong type, which could not be decoded."""
 
     def check(value: object) -> object:
         if isinstance(value, Enum):
@@ -393,7 +419,8 @@ def _checked(kind: type, write: Callable[[Any], object] = _same) -> Callable[[ob
 
 def _strict(value: Any, kind: Any) -> object:
     if kind not in _PLAIN:
-        return kind(value)  # an enumeration of these, for hooks count for subclasses as well
+        # Hooks also apply to subclasses, so `kind` can be an enum based on a plain type.
+        return kind(value)
     _need(kind, value)
     return float(value) if kind is float else value
 
@@ -429,7 +456,7 @@ def _from_seconds(value: Any, _: object) -> timedelta:
 
 
 def _is_stored_by_name(kind: Any) -> bool:
-    """Whether it is an enumeration whose values would not come back as they are: tuples, say."""
+    """Return whether `kind` is an enum with values that a round trip could change, like tuples."""
     is_enumeration = isinstance(kind, type) and issubclass(kind, Enum)
     return is_enumeration and not all(isinstance(member.value, _PLAIN) for member in kind)
 
@@ -444,11 +471,12 @@ def _to_name(value: Any) -> object:
 
 
 def _has_number_keys(kind: object) -> bool:
-    """Whether it is a dict whose keys are numbers: as plain data they are text."""
+    """Return whether `kind` is a mapping with numeric keys, which are stored as strings."""
     if not issubclass(get_origin(kind) or object, Mapping):
         return False
     key = get_args(kind)[0]
-    key = getattr(key, "__supertype__", key)  # of a NewType
+    # Unwrap a NewType.
+    key = getattr(key, "__supertype__", key)
     if isinstance(key, type) and issubclass(key, Enum):
         return all(isinstance(member.value, int | float) for member in key)
     return isinstance(key, type) and issubclass(key, (int, float))

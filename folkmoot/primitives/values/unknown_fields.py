@@ -64,7 +64,8 @@ def _corresponds(stored: Any, known: Any) -> bool:
         return all(_corresponds(stored[key], known[key]) for key in stored.keys() & known.keys())
     if type(stored) is type(known) is list:
         return len(stored) == len(known) and all(map(_corresponds, stored, known))
-    return bool(stored == known) or repr(stored) == repr(known)  # NaN
+    # Comparing the reprs makes NaN equal to itself.
+    return bool(stored == known) or repr(stored) == repr(known)
 
 
 def _has_unknown(stored: Any, known: Any) -> bool:

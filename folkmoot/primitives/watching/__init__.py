@@ -1,9 +1,13 @@
 """Delivers a resource's events to watches, subscriptions and callbacks.
 
-`Subscriptions` indexes subscribers by key filter. In the client, a `Feed` passes each event to the
-matching `Watch` objects. Buffers are bounded: a reader that falls behind catches up from the
-servers, in a background `Fetch`, or is told of the gap. Work that grows with the data runs in steps
-(`pacing.py`).
+On the servers, `Subscriptions` indexes sessions by key filter, and a machine publishes each event
+once to every matching session. In the client, a `Feed` passes the event to the matching `Watch`
+objects. A *reader* is a watch, or a `Subscription` to a topic. Its buffer is bounded: a reader that
+falls behind catches up from the servers, in a background `Fetch`, or reports the gap. Work that
+grows with the data runs in steps, so that it does not block the event loop (`pacing.py`).
 
-Within `primitives`, it may import `base`, `values` and the topic's machine.
+Follow an event through `subscription_table.py`, `feed.py`, `reader.py` and `watch.py`. Then read
+`subscription.py` for topics, and `callbacks.py` for `on_change()` and `on_message()`.
+
+Within `primitives`, this package may import `base`, `values` and the topic's machine.
 """

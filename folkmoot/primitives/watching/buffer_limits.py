@@ -1,4 +1,4 @@
-"""The limits on what a watch or subscription holds for its reader."""
+"""The limits on the unread events that a watch or subscription buffers."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from typing import NamedTuple
 from folkmoot.core.types import integer
 
 BUDGET_BYTES = 64 << 20
-"""The default limit, in memory. It is large because a burst arrives before any reader can run."""
+"""The default memory limit of a buffer.
+
+It is large because a whole burst of events can arrive before the reading task gets to run.
+"""
 EVENT_BYTES = 300
 """The approximate memory of a buffered event, apart from its keys and values."""
 COUNTED_BYTES_MAX = 16 << 20
-"""The limit on keys and values that applies besides an explicit `buffer=`."""
+"""The limit on the size of buffered keys and values when `buffer=` limits the event count."""
 
 
 class BufferLimits(NamedTuple):
-    """A buffer is full above `events`, or above `size_bytes` with `overhead_bytes` per event."""
+    """A buffer's maximum event count and size. Each event adds `overhead_bytes` to the size."""
 
     events: int
     size_bytes: int

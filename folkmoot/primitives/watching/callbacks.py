@@ -53,8 +53,12 @@ class Stream(Protocol[T_co]):
 async def next_item(
     stream: Stream[T], client: SessionDriver[Any], failed: Callable[[FolkmootError], object] = bool
 ) -> T:
-    """Read in the background: log and retry the errors that an operator can resolve."""
-    retry = None  # most reads need none
+    """Return a stream's next item, for a background task that has no caller to raise to.
+
+    Errors that an operator can resolve are passed to `failed`, logged and retried.
+    """
+    # Created at the first error, because most reads succeed.
+    retry = None
     while True:
         try:
             return await stream.__anext__()
@@ -66,7 +70,7 @@ async def next_item(
 
 
 def opening_of(stream: Stream[Any], client: SessionDriver[Any]) -> Retry:
-    """Return the retries with which a stream is entered. Those of a custom stream are unknown."""
+    """Return the `Retry` that a stream uses to subscribe, or a new one for a custom stream."""
     found = getattr(stream, "_opening", None)
     return found if isinstance(found, Retry) else Retry(client, NO_DEADLINE)
 
@@ -81,7 +85,7 @@ async def subscribe(stream: Stream[Any], client: SessionDriver[Any], deadline: D
 def stuck_callback_reported(
     client: SessionDriver[Any], title: object, item: Callable[[], object]
 ) -> Periodic:
-    """Return a block that warns if a callback stays busy with one item."""
+    """Return a context manager that warns if a callback stays busy with one item."""
     return stuck_calls_reported(client, title, "and receives no events meanwhile", item)
 
 
@@ -92,7 +96,11 @@ def take_timeout(watch: Callable[..., object], options: dict[str, Any]) -> Durat
 
 
 class Calls:
-    """The calls of one callback, which code that they are waiting for must not wait for."""
+    """Tracks which callbacks one callback is waiting for, in order to avoid deadlock.
+
+    Closing a callback normally waits for its running call. That wait would never end if it came
+    from the call itself, or from another callback that the call is waiting for.
+    """
 
     def __init__(self) -> None:
         self.awaited: list[Calls] = []
@@ -103,14 +111,15 @@ class Calls:
 
     @property
     def is_current(self) -> bool:
-        """Whether the calling code runs in one of these calls."""
+        """Whether the current code runs inside this callback, or in a task that it started."""
         return _CALLS.get() is self
 
     @contextmanager
     def waiting(self) -> Iterator[bool]:
-        """Enclose a wait for these calls. Yields False if that wait could never end."""
+        """Record that the caller waits for this callback. Yields False if that would deadlock."""
         waiter = _CALLS.get() or Calls()
-        waiter.awaited.append(self)  # first, so that one of two racing threads sees the cycle
+        # Record the wait before checking, so that at least one of two racing threads sees a cycle.
+        waiter.awaited.append(self)
         try:
             reached = [self]
             for calls in reached:
@@ -127,7 +136,7 @@ class Loop:
     """The state of a background loop in one process. `title` names it in the log."""
 
     grace_s = 0.0
-    """How long its functions may continue undisturbed after `stop`."""
+    """Seconds for which the loop's running functions may continue undisturbed after `stop`."""
 
     def __init__(self, title: str) -> None:
         self.title = title
@@ -136,11 +145,11 @@ class Loop:
         self.calls = Calls()
 
     def is_over(self) -> bool:
-        """Return whether it has to end."""
+        """Return whether the loop must end."""
         return self.is_closed
 
     def stop(self) -> None:
-        """Begin to close it, in the event loop. Idempotent."""
+        """Start closing this loop. Call it from the event loop's thread. Idempotent."""
         raise NotImplementedError
 
 
@@ -187,7 +196,9 @@ class Callback:
         self._calls = Calls()
         self._deadline = Deadline(timeout)
         self._opening = opening_of(stream, client)
-        self._opening.is_established = True  # retry a refusal until a caller can receive it
+        # Until someone awaits this callback, no caller could receive an error from subscribing.
+        # Retry such errors as an established subscription would.
+        self._opening.is_established = True
         client.start_task(self._run)
         self._scope = anyio.CancelScope()
         self._started, self._finished = anyio.Event(), anyio.Event()

@@ -30,7 +30,7 @@ class WatchEvent:
 
 
 class Receiver(Protocol):
-    """A watch, as its feed sees it."""
+    """The methods of a watch that its `Feed` calls."""
 
     def take(self, event: WatchEvent) -> None:
         """Buffer an event."""
@@ -40,7 +40,7 @@ class Receiver(Protocol):
 
 
 class Feed(Request):
-    """The distributor of one resource in one client. It exists while it has watches."""
+    """Routes one resource's events to a client's watches. It exists while it has watches."""
 
     reopens = receives_all_events = True
     resource: ResourceHandle
@@ -49,7 +49,7 @@ class Feed(Request):
         self.resource, self.key = resource, Feed
         self._watches: dict[int, Receiver] = {}
         self._by_kind: dict[str, tuple[bool, dict[int, Receiver]]] = {}
-        """Whether the payload of each kind of event begins with a key, and who wants that kind."""
+        """For each event kind: whether its payload begins with a key, and its watches by number."""
         self._filters = Subscriptions()
         self._numbers = itertools.count(1)
         self.index = 0
@@ -60,7 +60,8 @@ class Feed(Request):
     def join(self, watch: Receiver, kinds: Mapping[str, bool], which: Filter) -> int:
         """Add a watch, and return its number."""
         number = next(self._numbers)
-        self._filters.add(number, *which)  # first, as it may refuse
+        # Add the filter first, so that nothing has changed if it is rejected.
+        self._filters.add(number, *which)
         if not self._watches:
             self.resource.client.requests.add(self)
         self._watches[number] = watch

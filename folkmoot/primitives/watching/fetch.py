@@ -19,8 +19,8 @@ T = TypeVar("T")
 class Fetch(Generic[T]):
     """Runs a function in a task of the client, and keeps its outcome for a later read.
 
-    It outlives the read that started it. Otherwise a reader that polls with a timeout shorter
-    than a round trip would never get an answer.
+    The task outlives the read that started it. Otherwise a reader that polls with a timeout shorter
+    than a round trip would never get a response.
     """
 
     def __init__(

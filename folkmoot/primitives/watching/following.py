@@ -34,7 +34,7 @@ async def wait_until_recreated(resource: ResourceHandle) -> None:
 
 
 def successor(resource: ResourceHandle) -> ResourceHandle:
-    """Return the current handle for a resource's name, which is itself unless it was deleted."""
+    """Return `resource`, or if it was deleted, a handle for the next resource of that name."""
     old = resource.target
     if not old.deleted:
         return resource

@@ -16,7 +16,10 @@ T = TypeVar("T")
 
 STEP_ITEMS = 1024
 STEP_BYTES = 128 << 10
-"""A reader with a backlog yields after this much, counting `ITEM_BYTES` extra for each event."""
+"""The bytes that a reader delivers from its buffer before it yields to the event loop.
+
+Each event counts as its size plus `ITEM_BYTES`.
+"""
 ITEM_BYTES = STEP_BYTES // STEP_ITEMS
 
 

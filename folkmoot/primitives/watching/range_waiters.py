@@ -1,10 +1,10 @@
-"""An index of those who wait for a number to lie in a range.
+"""An index of the requests that wait for a counter's value to enter a range.
 
-Pure: no I/O, no clock, no randomness. A part of the counter's replicated state: it decides who is
-satisfied by a value, and the counter tells them.
+Pure: no I/O, no clock, no randomness.
 
-A change costs as much as there are waiters that it satisfies, not as there are that wait: else one
-client with many requests would hold up every server at each change.
+The index is part of the counter's replicated state. It finds the waiters that a new value
+satisfies, and the counter notifies them. A change does not scan all waiters, because one client
+with many requests could then slow down every server.
 """
 
 from __future__ import annotations
@@ -20,38 +20,41 @@ from folkmoot.core.errors import LimitExceeded
 from folkmoot.primitives.base.waiting_machine import WaitList
 
 RANGES_MAX = 100
-"""Ranges with two bounds that differ: each is looked at whenever the number changes. However many
-may wait for the same one.
+"""The maximum number of distinct two-sided ranges, each of which is checked at every change.
+
+Any number of waiters can share one range.
 """
 _SMALL = 64
 
 
 @lazy_attrs.define(eq=False)
 class RangeWaiter:
-    """One request of a session."""
+    """A session's request to wait until the value is between `at_least` and `at_most`."""
 
     session: int
     request: int
     at_least: int
     at_most: int
     since: int
-    """Log time, milliseconds."""
+    """The log time at which the wait began, in milliseconds."""
 
 
 _fields = attrgetter(*(field.name for field in attrs.fields(RangeWaiter)))
 
 _Ordered = tuple[int, int, RangeWaiter]
-"""A bound, the number of the request in their order, and the request."""
+"""An index entry: (sort key derived from a bound, arrival number, waiter)."""
 
 
 class Waiters(WaitList[RangeWaiter]):
-    """Requests, arranged by their ranges.
+    """A counter's waiting requests, indexed by range. `low` and `high` are the counter's bounds.
 
-    - The present value satisfies none of them.
-    - Each is in one more place by its range within `low` and `high`, the number's own bounds: in a
-      heap if one end is open, under its value if there is but one, else in `_between` under its
-      range. All but the last hold requests that were withdrawn, too: at most as many as there are
-      others, and a few.
+    - The current value satisfies none of the requests.
+    - Each request is in `all` and in one index: `_exact` if its range is a single value, else the
+      heap `_rising` if the range reaches `high`, else the heap `_falling` if it reaches `low`, and
+      otherwise `_between`.
+
+    Withdrawn requests stay in the first three indexes. `add` rebuilds the indexes when such entries
+    could outnumber the waiting requests by more than `_SMALL`.
     """
 
     __slots__ = (
@@ -78,7 +81,7 @@ class Waiters(WaitList[RangeWaiter]):
         self._arrange()
 
     def set_bounds(self, low: int, high: int) -> None:
-        """Reindex the waiters for new bounds of the number."""
+        """Reindex the waiters after the counter's bounds have changed."""
         self._low, self._high = low, high
         self._arrange()
 
@@ -87,7 +90,7 @@ class Waiters(WaitList[RangeWaiter]):
         return list(map(_fields, self.all.values()))
 
     def check_range(self, waiter: RangeWaiter) -> None:
-        """Raise LimitExceeded for one more range with two bounds, where there are too many."""
+        """Raise LimitExceeded if the waiter would add a two-sided range beyond `RANGES_MAX`."""
         if (
             len(self._between) >= RANGES_MAX
             and self._has_two_bounds(waiter)
@@ -108,7 +111,7 @@ class Waiters(WaitList[RangeWaiter]):
             self.on_change(session)
 
     def remove(self, session: int, request: int) -> RangeWaiter | None:
-        """Forget a request; return its range, or None where it does not wait."""
+        """Remove a request and return its waiter, or None if the request is not waiting."""
         waiter = super().remove(session, request)
         if self.on_change is not None:
             self.on_change(session)
@@ -120,8 +123,9 @@ class Waiters(WaitList[RangeWaiter]):
         return waiter
 
     def take(self, value: int) -> list[RangeWaiter]:
-        """Return those that a new value satisfies, in the order of their coming. They still are
-        to be removed.
+        """Return the waiters that a new value satisfies, in arrival order.
+
+        The caller must then `remove` each of them.
         """
         if not self.all:
             return []
@@ -142,7 +146,7 @@ class Waiters(WaitList[RangeWaiter]):
         return self._low < waiter.at_least < waiter.at_most < self._high
 
     def _arrange(self) -> None:
-        """Put all that wait in their places, and let go of those that do not."""
+        """Rebuild the indexes from the waiting requests, dropping the withdrawn ones."""
         self._numbered = 0
         self._rising = []
         self._falling = []

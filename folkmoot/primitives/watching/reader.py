@@ -38,14 +38,18 @@ class Phase(StrEnum):
 
     NEW = auto()
     ADRIFT = auto()
-    """The servers send no events until it subscribes."""
+    """The reader is not subscribed, and must subscribe before it can receive events."""
     BEHIND = auto()
-    """It is subscribed, but has missed events and ignores further ones."""
+    """The reader is subscribed, but has missed events and ignores further ones."""
     RECOVERING = auto()
-    """It buffers events again, while it fetches what precedes them."""
+    """The reader buffers new events, while it fetches the state or events that precede them."""
     LIVE = auto()
     ENDED = auto()
-    """No more events will come. It raises an error once the buffer has been read."""
+    """No more events will come.
+
+    Once the buffer is empty, the reader raises its error. With `follow=True`, a reader of a deleted
+    resource waits for a new one instead.
+    """
     TRUNCATED = auto()
     """Like ENDED, but the last events are missing."""
     CLOSED = auto()
@@ -107,7 +111,7 @@ class Reader(Generic[E, T]):
         self._buffer_max, self._bytes_max, self._overhead_bytes = buffer_limits(buffer)
         self._size_bytes = 0
         self._step_bytes = 0
-        """The amount delivered since the event loop last ran."""
+        """The bytes delivered since the reader last yielded to the event loop."""
         self._request: SubscribeRequest | None = None
         self._fetch: Fetch[T | None] | None = None
         self._waiter: Waiter[None] | None = None
@@ -124,11 +128,17 @@ class Reader(Generic[E, T]):
         raise NotImplementedError
 
     def _pop(self) -> T:
-        """Return the next item that needs no request, or `NOTHING`. Add to `_step_bytes`."""
+        """Return the next item that is available locally, or `NOTHING` if there is none.
+
+        Implementations add the item's size to `_step_bytes`.
+        """
         raise NotImplementedError
 
     def _next_fetch(self) -> Callable[[], Awaitable[T | None]] | None:
-        """Return a function that fetches an item or refills `_pop`, or None to wait for events."""
+        """Return the background work needed for the next item, or None to wait for events.
+
+        The returned function either returns an item, or makes items available to `_pop`.
+        """
         raise NotImplementedError
 
     async def __aenter__(self) -> Self:
@@ -151,7 +161,8 @@ class Reader(Generic[E, T]):
 
     def close(self) -> None:
         """Close the reader without waiting, and end any iteration. Idempotent."""
-        request, self._request = self._request, None  # a cycle would keep the resource open
+        # Drop the request, because its reference cycle with this reader keeps the resource open.
+        request, self._request = self._request, None
         if request is not None:
             self._move(Input.CLOSE)
             self._drop_buffer()
@@ -211,7 +222,7 @@ class Reader(Generic[E, T]):
 
     @property
     def _is_asking(self) -> bool:
-        """Whether the current read is waiting for an answer, as opposed to a new event."""
+        """Whether the current read is waiting for a response, as opposed to a new event."""
         return self._waiter is None or (self._fetch is not None and self._end is None)
 
     @property
@@ -242,15 +253,18 @@ class Reader(Generic[E, T]):
     async def _resume(self) -> int | None:
         """Start buffering events. If that needs a new subscription, return its revision."""
         if self._end is not None or self._request is None:
-            await checkpoint()  # `close` has cancelled this
+            # If `close` has cancelled this task, raise that cancellation here.
+            await checkpoint()
             raise self._end or ClosedError(f"{self!r} was closed")
         is_subscribed = self._phase is not ADRIFT
         self._move(Input.RESUME)
-        try:  # a needless `subscribe` could be refused, by a quota or a full disk
+        # Subscribe only if necessary, because a quota or a full disk could reject the command.
+        try:
             return None if is_subscribed else await self._request.subscribe()
         except BaseException:
             self._move(Input.UNSUBSCRIBE)
-            self._drop_buffer()  # it follows events that were missed
+            # Events before the buffered ones may have been missed.
+            self._drop_buffer()
             raise
 
     async def _follow(self) -> T | None:

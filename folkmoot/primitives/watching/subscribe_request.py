@@ -1,4 +1,4 @@
-"""The subscription of one reader, a watch or a topic's subscriber, in the request table."""
+"""Represents a watch's or topic reader's subscription in the session's request table."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class SubscribeRequest(Request):
-    """A reader's share of the session's subscription with one filter."""
+    """One reader's use of a subscription. A session's readers with the same filter share one."""
 
     reopens = True
     resource: ResourceHandle

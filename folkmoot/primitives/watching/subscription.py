@@ -1,6 +1,7 @@
 """A client's subscription to a topic: live messages, and retained ones where it missed some.
 
-The reader's *position* is the revision of the last message that it got. What follows comes from:
+The reader's *position* is the revision of the last message that it delivered. The messages after
+that position fall into these consecutive segments:
 
     position | page | missed | buffer | dropped | cut
 
@@ -96,9 +97,12 @@ class Subscription(Reader[Raw, M | Gap]):
         self._lost_upto = 0
         """Missed messages up to this revision are no longer retained."""
         self._latest = 0
-        """Messages after this revision have yet to arrive as events."""
+        """The revision of the latest event or subscription. Later messages have yet to arrive."""
         self._wants_retained = since == 0
-        """Whether the first page is still to be read, and nothing before it counts as missed."""
+        """Whether a reader with `since=0` has yet to fetch its first page.
+
+        Messages that the topic dropped before that page are not reported as a gap.
+        """
         self._restarts = 0
         self.opening = self._opening
 
@@ -109,7 +113,7 @@ class Subscription(Reader[Raw, M | Gap]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether the next message is there, without asking the cluster or waiting."""
+        """Whether the next message is available locally, without a request or a wait."""
         if self._page:
             return True
         if self._fetch is not None or self._missed_upto > self.position or not self._buffer:
@@ -118,11 +122,11 @@ class Subscription(Reader[Raw, M | Gap]):
 
     @property
     def is_asking(self) -> bool:
-        """Whether the current read is waiting for an answer, as opposed to a new message."""
+        """Whether the current read is waiting for a response, as opposed to a new message."""
         return self._is_asking
 
     def restart(self, since: int) -> None:
-        """Continue after another revision."""
+        """Discard all unread messages, and continue after revision `since`."""
         self._position, self._wants_retained = since, False
         self._missed_upto, self._lost_upto = self._latest, 0
         self._page.clear()
@@ -149,7 +153,8 @@ class Subscription(Reader[Raw, M | Gap]):
             elif self._dropped_upto and not self._buffer:
                 self._missed_upto, self._dropped_upto = self._dropped_upto, 0
             elif self._missed_upto > position and self._awaits_successor:
-                self._lost_upto = self._missed_upto  # they were deleted with the topic
+                # The missed messages were deleted with the topic.
+                self._lost_upto = self._missed_upto
             else:
                 break
         return NOTHING  # type: ignore[no-any-return]
@@ -168,7 +173,7 @@ class Subscription(Reader[Raw, M | Gap]):
             return None
         return lambda: Retry(self._resource.client, NO_DEADLINE).run(self._catch_up)
 
-    # In the task that enters the subscription, or in a fetch.
+    # The following methods run in the task that enters the subscription, or in a `Fetch`.
 
     async def _open(self) -> None:
         await self._opening.run(self._begin)
@@ -191,7 +196,8 @@ class Subscription(Reader[Raw, M | Gap]):
         )
         if restarts != self._restarts:
             return
-        if floor <= upto:  # otherwise the buffer has older messages than the page
+        # If `floor` is beyond `upto`, the page would skip messages that are in the buffer.
+        if floor <= upto:
             self._page.extend(page)
             if not page or page[-1][0] >= head:
                 self._missed_upto = 0
@@ -201,17 +207,18 @@ class Subscription(Reader[Raw, M | Gap]):
             self._lost_upto = min(floor, upto)
 
     async def _begin(self) -> None:
-        """Subscribe, unless that is in effect. Later messages arrive as events."""
+        """Subscribe if not already subscribed, so that later messages arrive as events."""
         while self._is_cut:
             since = await self._resume() or 0
             self._latest = max(self._latest, since)
             self._missed_upto = max(self._missed_upto, since)
-            if 0 < since < self.position:  # the position comes from another store
+            # A position beyond the current revision must have come from another store.
+            if 0 < since < self.position:
                 self.report_gap(since)
         if self._position is None:
             self._position = self._missed_upto
 
-    # Called by its request, from the session's loop.
+    # `_MessagesRequest` calls the following methods from the session's loop.
 
     def take(self, raw: Any) -> None:
         """Buffer a message, or drop it if the buffer is full."""
@@ -228,11 +235,11 @@ class Subscription(Reader[Raw, M | Gap]):
         self._wake()
 
     def cut(self) -> None:
-        """Subscribe again once the buffer has been read."""
+        """Note that the subscription was lost. The reader resubscribes once its buffer is empty."""
         self._move(Input.UNSUBSCRIBE)
 
     def end(self, ending: Ending) -> None:
-        """Raise an error once the buffer has been read."""
+        """End the subscription, so that reading raises an error once the buffer is empty."""
         self._finish(ending.error(f"{self!r} has ended"))
         if self._is_cut:
             self._dropped_upto = max(self._dropped_upto, ending.index)

@@ -5,8 +5,9 @@ Pure: no I/O, no clock, no randomness.
 A machine indexes sessions, as replicated state, and sends an event once to each session that has a
 matching filter. A client's feed indexes watches, and passes the event on to each match.
 
-With `Retention.ENTRIES`, each filter has an owner: the index of the entry that set it. Removing the
-filter returns its owner. Other machines use 0.
+In a machine with `Retention.ENTRIES`, each filter has an *owner*: the index of the log entry that
+set it. Removing a filter returns its owner, so that the machine can supersede that entry. In other
+machines the owner is 0.
 
 A filter is `(KEY, key)` or `(PREFIX, prefix)`. The empty prefix matches everything. Resources
 without keys accept only that filter, and store their subscriptions within one record (see
@@ -39,19 +40,22 @@ from folkmoot.core.util.sorted_keys import SortedKeys
 KEY = "key"
 PREFIX = "prefix"
 MISSED = "folkmoot.missed"
-"""The kind of event that stands for more changes than can be told: watches read anew."""
+"""The event that replaces changes too numerous to send. Watches then reload the state."""
 PROGRESS = "folkmoot.progress"
 """The kind of event that only a map with a history sends. Its payload is a revision up to which
 the session has been sent every event, or nil when the history is turned off.
 """
 FILTERS_MAX = 10_000
-"""Filters of one subscriber on one resource; a further one is answered with LimitExceeded."""
+"""The maximum number of filters that one subscriber can have on one resource."""
 ALL_FILTERS_MAX = 1_000_000
-"""Filters of all subscribers of one resource; then the same."""
+"""The maximum number of filters on one resource, over all its subscribers."""
 PREFIX_LENGTH_MAX = 128
-"""Characters of a prefix."""
+"""The maximum length of a watched prefix, in characters."""
 LENGTHS_MAX = 64
-"""Lengths of the prefixes of one subscriber: so many of them can fit one key at most."""
+"""The maximum number of distinct prefix lengths for one subscriber.
+
+This also bounds how many of the subscriber's prefixes can match a single key.
+"""
 _LENGTHS_TRIED_MAX = 4
 """Up to this many prefix lengths, a lookup for each is faster than a search."""
 
@@ -66,7 +70,7 @@ class _Own:
 
     owners: dict[Filter, int] = attrs.field(factory=dict)
     lengths: dict[int, int] = attrs.field(factory=dict)
-    """How many prefixes of each length."""
+    """The number of this subscriber's prefixes of each length."""
 
     def filters(self) -> Iterator[list[object]]:
         """Return the filters in order, as [kind, text] or, with an owner, [kind, text, owner]."""
@@ -75,11 +79,13 @@ class _Own:
 
 
 class Subscriptions:
-    """Subscribers (numbers: session ids, or a client's watches) and the filters that they set.
+    """Subscribers and their filters.
 
-    - The subscribers of a filter stand in rising order, and so do all, so that the order of
-      publishing depends on the state alone, also after a restore.
-    - `_order` has all prefixes that have subscribers; None: there never were any.
+    A subscriber is a session ID, or in a client a watch number.
+
+    - Each filter's subscribers, and `_everybody`, are in ascending order. The order of publishing
+      therefore depends only on the state, and is the same after a restore.
+    - `_order` holds every prefix that has a subscriber. It is None until the first prefix is added.
     """
 
     __slots__ = (
@@ -96,7 +102,7 @@ class Subscriptions:
     )
 
     def __init__(self, keys: Set[str] | None = None) -> None:
-        """`keys`: those for which there are filters, beside EVERYTHING; None: any, and prefixes."""
+        """Allow `EVERYTHING` and filters for `keys`, or any key and prefix if `keys` is None."""
         self._own: dict[int, _Own] = {}
         self._everybody: list[int] = []
         self._keys: dict[str, list[int]] = {}
@@ -105,7 +111,7 @@ class Subscriptions:
         self._lengths: dict[int, int] = {}
         """How many prefixes there are of each length, in rising order of length."""
         self._nested: dict[str, list[str]] = {}
-        """What `_find_nested` has found since prefixes came or went last."""
+        """Cached results of `_find_nested`, cleared whenever a prefix is added or removed."""
         self._count = 0
         self._allowed = keys
         self.on_change: Callable[[int], None] | None = None
@@ -115,16 +121,16 @@ class Subscriptions:
         return bool(self._own)
 
     def is_set(self, subscriber: int, kind: str, text: str) -> bool:
-        """Say whether a subscriber has set a filter. Raises BadCommand for an unknown kind."""
+        """Return whether a subscriber has a filter. Raises BadCommand for an unknown kind."""
         self._table(kind)
         own = self._own.get(subscriber)
         return own is not None and (kind, text) in own.owners
 
     def is_new(self, subscriber: int, kind: str, text: str) -> bool:
-        """Say whether a filter can be added; False where it is set already.
+        """Return True if a filter can be added, or False if the subscriber already has it.
 
-        Raises BadCommand for an unknown kind, a prefix that is too long, and a key where there are
-        none; and LimitExceeded for one filter too many.
+        Raises BadCommand for an unknown kind, a prefix that is too long, or a filter that this
+        resource does not allow. Raises LimitExceeded if the filter would exceed a limit.
         """
         self._table(kind)
         own = self._own.get(subscriber) or _Own()
@@ -134,7 +140,7 @@ class Subscriptions:
         return True
 
     def add(self, subscriber: int, kind: str, text: str, owner: int = 0) -> bool:
-        """Add a filter; say whether it is new. Nothing changes where it is set already.
+        """Add a filter unless the subscriber already has it. Return whether it was added.
 
         Raises as `is_new` does.
         """
@@ -144,8 +150,10 @@ class Subscriptions:
         return True
 
     def restore_filter(self, subscriber: int, kind: str, text: str, owner: int = 0) -> None:
-        """Add a filter that was accepted before. No limit applies: filters come back in another
-        order than they were set in, and a server that cannot restore them cannot start.
+        """Add a filter that was accepted earlier, without checking the limits.
+
+        Filters are restored in a different order than they were set, and rejecting one would keep
+        the server from starting.
         """
         table = self._table(kind)
         own = self._own.get(subscriber) or _Own()
@@ -169,7 +177,7 @@ class Subscriptions:
         insort(subscribers, subscriber)
 
     def remove(self, subscriber: int, kind: str, text: str) -> list[int]:
-        """Remove a filter; return its owner, or nothing where it is not set.
+        """Remove a filter. Return `[owner]`, or an empty list if the filter was not set.
 
         Raises BadCommand for an unknown kind.
         """
@@ -204,9 +212,9 @@ class Subscriptions:
         return [owner for where in filters for owner in self.remove(subscriber, *where)]
 
     def matching(self, key: str = "") -> Sequence[int]:
-        """Return the subscribers of `key`, each once and in rising order. Not to be changed.
+        """Return the subscribers with a filter that matches `key`, each once, in ascending order.
 
-        It costs a search, and the subscribers that are found.
+        The caller must not modify the result. The cost is one search plus the number of matches.
         """
         if len(self._lengths) == 1 and not self._keys:
             (length,) = self._lengths
@@ -222,14 +230,14 @@ class Subscriptions:
         return min(keys)[:length] == max(keys)[:length] and self._keys.keys().isdisjoint(keys)
 
     def of_key(self, key: str) -> Sequence[int]:
-        """Return who has set a filter for just this key. Not to be changed."""
+        """Return the subscribers with a `KEY` filter for `key`. Do not modify the result."""
         return self._keys.get(key, ())
 
     def are_few(self, keys: Iterable[str], most: int) -> bool:
-        """Say whether a change of these keys would be at most so many events.
+        """Return whether changing all of `keys` would publish at most `most` events.
 
-        A subscriber counts once for each of its filters that fits a key: so no subscriber is looked
-        at, and a no costs the look-ups alone.
+        A subscriber counts once for each of its matching filters. That can overestimate, but it
+        needs only the lengths of the subscriber lists, so a rejection is cheap.
         """
         for key in keys:
             most -= sum(map(len, self._fitting(key)))
@@ -238,7 +246,7 @@ class Subscriptions:
         return True
 
     def _fitting(self, key: str) -> list[list[int]]:
-        """Return the subscribers of each filter that fits."""
+        """Return the subscriber list of each filter that matches `key`."""
         exact = self._keys.get(key)
         found = [] if exact is None else [exact]
         if len(self._lengths) <= _LENGTHS_TRIED_MAX:
@@ -248,8 +256,9 @@ class Subscriptions:
                 if subscribers := self._prefixes.get(key[:length]):
                     found.append(subscribers)
             return found
-        # In order, all that lies between a prefix and a key that begins with it does so, too. So
-        # the last prefix up to the key begins like it as far as any that fits.
+        # If a prefix matches the key, every string that sorts between the two starts with that
+        # prefix. So each matching prefix is also a prefix of `nearest`, the last watched prefix at
+        # or before the key, and is no longer than the part that `nearest` shares with the key.
         nearest = self._order.last_up_to(key) if self._order else None
         if nearest is not None:
             most = _in_common(key, nearest)
@@ -260,17 +269,17 @@ class Subscriptions:
         return found
 
     def _find_nested(self, text: str) -> list[str]:
-        """Return all prefixes that a prefix begins with, itself the last."""
+        """Return and cache the watched prefixes of `text`, from the shortest to `text` itself."""
         found = [text[:length] for length in self._lengths if length <= len(text)]
         nested = self._nested[text] = [prefix for prefix in found if prefix in self._prefixes]
         return nested
 
     def has(self, kind: str, text: str) -> bool:
-        """Say whether a subscriber has set this filter. Raises BadCommand for an unknown kind."""
+        """Return whether any subscriber has this filter. Raises BadCommand for an unknown kind."""
         return text in self._table(kind)
 
     def everybody(self) -> Sequence[int]:
-        """Return all subscribers in rising order. Not to be changed."""
+        """Return all subscribers in ascending order. The caller must not modify the result."""
         return self._everybody
 
     def count(self, subscriber: int) -> int:
@@ -280,14 +289,15 @@ class Subscriptions:
 
     @property
     def snapshot_bytes(self) -> int:
-        """As many bytes of items as take as long to read as all filters."""
+        """The cost of loading all filters, as the bytes of ordinary data that take as long."""
         return 500 * self._count
 
     def snapshot(self) -> object:
-        """Return all of it as plain data: [subscriber, [kind, text, owner], ...], rising.
+        """Return [subscriber, [kind, text, owner], ...] for each subscriber, in ascending order.
 
-        An owner of 0 is left out; and who has set EVERYTHING without one, and no more, is just its
-        number: 100,000 sessions that watch a lock are a part of its one record.
+        An owner of 0 is omitted. A subscriber whose only filter is `EVERYTHING`, with no owner, is
+        stored as just its number. This keeps a lock's single snapshot record small even if 100,000
+        sessions watch the lock.
         """
         return [
             subscriber if own.owners == _JUST_EVERYTHING else [subscriber, *own.filters()]
@@ -296,7 +306,7 @@ class Subscriptions:
         ]
 
     def restore(self, data: Any) -> None:
-        """Take what `snapshot` gave."""
+        """Restore the filters from the result of `snapshot`."""
         for one in data:
             subscriber, *filters = (one, EVERYTHING) if type(one) is int else one
             for where in filters:
@@ -310,7 +320,7 @@ class Subscriptions:
         raise BadCommand(f"there is no filter by {kind!r}, only by {KEY!r} and {PREFIX!r}")
 
     def _check_room(self, subscriber: int, own: _Own, kind: str, text: str) -> None:
-        """Raise BadCommand or LimitExceeded where a new filter of a subscriber goes too far."""
+        """Raise BadCommand if a new filter is invalid, or LimitExceeded if it exceeds a limit."""
         if self._allowed is not None and (kind, text) != EVERYTHING:
             if kind == KEY and text in self._allowed:
                 return
@@ -343,7 +353,7 @@ class Subscriptions:
 
 
 def _in_common(key: str, other: str) -> int:
-    """Return with how many characters both begin: by halves, as comparing is quick."""
+    """Return the length of the common prefix. A binary search beats a loop over characters."""
     if key.startswith(other):
         return len(other)
     least, most = 0, len(other) - 1
@@ -357,7 +367,7 @@ def _in_common(key: str, other: str) -> int:
 
 
 def _count_up(counts: dict[int, int], length: int) -> bool:
-    """Count one more; say whether it is the first."""
+    """Increment the count for `length`, and return whether it was 0 before."""
     before = counts.get(length, 0)
     counts[length] = before + 1
     return not before
@@ -385,8 +395,8 @@ class SubscribedMachine(Machine):
         super().__init__(config)
         self._subscriptions = Subscriptions(self.keys_watched)
 
-    # A listing of many pages begins with it. So it is taken for EVERYTHING while the disk is almost
-    # full: a session has only one filter of that kind.
+    # A listing of several pages starts by subscribing to EVERYTHING, so that filter is accepted
+    # even when the disk is almost full. It takes little space: a session has at most one.
     @command
     @frees_if(lambda kind, text: (kind, text) == EVERYTHING)
     @needs("read")
@@ -458,7 +468,7 @@ class SubscribedMachine(Machine):
             context.publish(self._subscriptions.matching(), kind, payload)
 
     def events_of(self, name: str, args: list[Any]) -> int:
-        """Return how many watch: each is told once."""
+        """Estimate the events that a command publishes as one for each subscriber."""
         return len(self._subscriptions.everybody()) if self._subscriptions else 0
 
     def watches_of(self, session: int) -> int:
@@ -480,11 +490,11 @@ class SubscribedMachine(Machine):
         self._subscriptions.restore_filter(context.session, kind, text, context.index)
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget what the session subscribed to."""
+        """Remove an ended session's subscriptions."""
         self.cut_subscriptions(context, session)
 
     def cut_subscriptions(self, context: Context, session: int) -> bool:
-        """Forget what the session subscribed to; what else it has here stays."""
+        """Remove only a session's subscriptions, and return whether it had any."""
         owners = self._subscriptions.drop(session)
         context.worked(len(owners))
         if self.retention is Retention.ENTRIES:
@@ -515,11 +525,11 @@ class WatchedMachine(SubscribedMachine):
         return False
 
     def snapshot(self) -> Any:
-        """Return the state, and who watches."""
+        """Return the result of `state()` and the subscriptions."""
         return [self.state(), self._subscriptions.snapshot()]
 
     def restore(self, data: Any) -> None:
-        """Take what `snapshot` gave."""
+        """Restore the state and the subscriptions from the result of `snapshot()`."""
         *state, subscriptions = data
         self.load(state[0] if len(state) == 1 else state)  # 0.1.0 had no list around the state
         self._subscriptions.restore(subscriptions)

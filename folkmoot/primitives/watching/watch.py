@@ -1,4 +1,4 @@
-"""Watches: readers of a resource's changes that miss nothing, in bounded memory.
+"""Watches: readers of a resource's changes, with bounded memory and no silent gaps.
 
     resource --events--> Feed --those that match--> Watch (a bounded buffer) --> async for
 
@@ -10,11 +10,11 @@ instead (maps/map_replay.py).
 
 An initial state, a `Resync` and a listing of several pages are all read at one revision:
 
-    1. subscribe, unless that still stands; all changes after some revision s come as events
-    2. read the state, in pages if need be, each read at some index r >= s
-    3. the events up to r have arrived before that answer (core/protocol/client_frames.py), so the
-       buffer holds all changes in (s, r]: apply them to the earlier pages, and drop those that
-       this page already includes; the rest of the buffer comes after r, and is for the reader
+    1. Subscribe, unless already subscribed. All changes after some revision s arrive as events.
+    2. Read the state, in pages if necessary. Each page is read at some index r >= s.
+    3. The events up to r arrive before that response (core/protocol/client_frames.py), so the
+       buffer holds all changes in (s, r]. Apply them to the earlier pages, and drop those that
+       this page already includes. Events after the last page stay buffered for the application.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ C_co = TypeVar("C_co", covariant=True)
 BUFFER_EVENTS = 1024
 """Kept for custom proxies that use it as their default for `buffer=`."""
 _READING_EVENTS = 65_536
-"""The minimum buffer size while the state is being read, which is slow for a large map."""
+"""The minimum capacity of the buffer, in events, while a watch reads the state.
+
+Reading a large map is slow, and an overflow would force the watch to start again.
+"""
 _ASK_AGAIN_S = 0.05
 _CUTS_MAX = 8
 """The number of attempts to read the state before the watch raises `Overloaded`."""
@@ -89,7 +92,7 @@ class Resync(Generic[S]):
 
 @lazy_attrs.define
 class WatchBacklog:
-    """One reading of the state, with the events that arrive meanwhile."""
+    """Gives a `Source` the events that arrive during one attempt to read the state."""
 
     resource: ResourceHandle
     """The resource to read. It changes when a watch follows a deletion."""
@@ -103,23 +106,27 @@ class WatchBacklog:
 
 
 class Source(Protocol[C_co]):
-    """The part of a watch that each primitive adds."""
+    """The primitive-specific part of a watch: it selects and decodes events and reads the state."""
 
     events: Mapping[str, bool]
-    """The kinds of events that are for watches, and whether their payload begins with a key."""
+    """Maps each watched event kind to whether its payload begins with a key."""
     filter: Filter
 
     def change(self, event: WatchEvent) -> C_co:
-        """Return what the reader gets for an event. Whatever it raises, the reader gets instead."""
+        """Convert an event to the item that the watch yields. Exceptions reach the application."""
         ...
 
     async def present(self, since: int, backlog: WatchBacklog) -> C_co:
-        """Read the state at an index >= `since` and return it as a Resync; take what it covers."""
+        """Read the state at an index >= `since`, and return it, normally as a `Resync`.
+
+        After each query, call `backlog.take_until` with its index to consume the events that the
+        result already reflects.
+        """
         ...
 
 
 class StateSource(Generic[C_co]):
-    """The source of a watch whose state fits in one answer, and whose events have no keys."""
+    """The source of a watch whose state fits in one response, and whose events have no keys."""
 
     filter: Filter = EVERYTHING
 
@@ -140,7 +147,7 @@ class StateSource(Generic[C_co]):
         self._read = read
 
     def change(self, event: WatchEvent) -> C_co:
-        """Return what the reader of the watch gets."""
+        """Convert an event with the function that `changes` has for its kind."""
         return self._changes[event.kind](event.payload, event.index)
 
     async def present(self, since: int, backlog: WatchBacklog) -> Any:
@@ -161,7 +168,10 @@ async def _list_changes(source: Source[C], events: list[WatchEvent], _: int) -> 
 
 
 class _NoGet:
-    """The hint for `watch.get`. `instead` would add a `__getattr__`, which slows every event."""
+    """A descriptor that raises a usage hint for the nonexistent `watch.get`.
+
+    The `instead` decorator would do that with a `__getattr__`, which slows down every event.
+    """
 
     def __get__(self, watch: object, kind: type) -> NoReturn:
         text = f"{kind.__name__!r} object has no attribute 'get': write `{READER['get']}`"
@@ -206,19 +216,21 @@ class Watch(Reader[WatchEvent, C]):
         """The revision after which changes are delivered. 0 until the watch is entered."""
         self._feed: Feed
         self._number = 0
-        """Its number in the feed, or 0 if it is in none."""
+        """This watch's number in its feed, or 0 while it is not in a feed."""
         self._initial = initial
         self._first: C | None = None
         self._room = self._buffer_max
         self._last_index = 0
         """The revision of the latest event that was buffered."""
         self._last_extra = self._most_extra = 0
-        """Events beyond the first of the latest write, and of the largest since it was empty.
+        """The number of events, minus one, in the latest write and in the largest recent write.
+
+        `_most_extra` is reset when an event arrives at an empty buffer.
 
         The largest unread write counts as one event, because it arrives before a reader can run.
         """
         self._make_batch: Callable[[list[WatchEvent], int], Awaitable[Any]] | None = None
-        """If set, makes one item of all events up to a revision. A result of None is skipped."""
+        """If set, combines all events up to a revision into one item. None results are skipped."""
         self._make_resync: Callable[[Any], Any] = lambda state: state
         self._wants_batch = False
         """Whether to make a batch even if there are no events."""
@@ -292,7 +304,7 @@ class Watch(Reader[WatchEvent, C]):
     # Called by the feed, from the session's loop:
 
     def take(self, event: WatchEvent) -> None:
-        """Buffer an event, or cut the watch if the buffer is full."""
+        """Buffer an event. If the buffer overflows, stop buffering and recover at a later read."""
         if self._phase not in BUFFERING:
             return
         self._size_bytes += event.size_bytes + self._overhead_bytes
@@ -317,7 +329,7 @@ class Watch(Reader[WatchEvent, C]):
             self._plan_recovery()
 
     def end(self, error: FolkmootError) -> None:
-        """Raise an error once the buffer has been read."""
+        """End the watch, so that reading raises `error` once the buffer is empty."""
         self._finish(error)
 
     def _plan_recovery(self) -> None:
@@ -341,7 +353,7 @@ class Watch(Reader[WatchEvent, C]):
         super()._drop_buffer()
         self._first = None
 
-    # In the task that enters the watch, or in a fetch:
+    # The following methods run in the task that enters the watch, or in a `Fetch`.
 
     async def _open(self) -> None:
         with suppress(_Cut):
@@ -354,8 +366,12 @@ class Watch(Reader[WatchEvent, C]):
         return await self._read_state(Retry(self._resource.client, NO_DEADLINE))
 
     async def _read_batch(self) -> C | None:
-        """A transaction's commands have separate revisions, and nothing marks its last event. A
-        read, however, never falls inside a transaction, and its answer follows all earlier events.
+        """Return a batch of buffered events that does not end inside a transaction.
+
+        A transaction's commands have separate revisions, and nothing marks its last event. The
+        batch therefore ends at the index of a query: a query never runs inside a transaction, and
+        its response follows all earlier events. Returns None if events were missed, or if there is
+        nothing to deliver.
         """
         make, self._wants_batch = self._make_batch, False
         assert make is not None, f"{self!r} does not read batches"
@@ -370,7 +386,8 @@ class Watch(Reader[WatchEvent, C]):
             self.revision = max(self.revision, self._feed.index)
         else:
             self.revision = subscribed
-            self._take_until(subscribed)  # these were for an older watch with the same filter
+            # Drop earlier events, which were sent for an older watch with the same filter.
+            self._take_until(subscribed)
 
     async def _read_state(self, retry: Retry) -> C:
         """Read the current state, and repeat that if events were missed meanwhile."""
@@ -383,7 +400,8 @@ class Watch(Reader[WatchEvent, C]):
                     raise self._end
             raise Overloaded(f"{self!r}: changes come faster than the state can be read")
         except Exception:
-            self._start_over()  # even if it has ended, because a gap precedes the buffer
+            # Drop the buffer even if the watch has ended, because earlier events are missing.
+            self._start_over()
             raise
 
     async def _read_once(self) -> C:
@@ -397,9 +415,10 @@ class Watch(Reader[WatchEvent, C]):
         return cast("C", self._make_resync(state))
 
     async def _confirm_events(self) -> int:
-        """Return a revision up to which all events have arrived, unless the watch is cut.
+        """Return a revision up to which all events have arrived, or their loss has been reported.
 
-        Servers that drop events send "resync", but perhaps some batches later. This waits for it.
+        A server that drops events reports that with a "resync" event, possibly several batches
+        later. This method polls until the server has no such event left to send.
         """
         resource = self._resource
         ask = partial(resource.client.directory.query, Directory.owes_resync, resource.name)
@@ -409,7 +428,8 @@ class Watch(Reader[WatchEvent, C]):
                 break
             await sleep(_ASK_AGAIN_S)
         if self._end is not None:
-            raise self._end  # the resync would not come any more
+            # An ended watch gets no "resync" event, so missing events would go unnoticed.
+            raise self._end
         return index
 
     def _take_until(self, index: int) -> list[WatchEvent]:
