@@ -28,7 +28,7 @@ from folkmoot.primitives.watching.pacing import each, slices, to_dict
 from folkmoot.primitives.watching.watch import Watch
 
 V = TypeVar("V")
-_BETWEEN = "\0"
+_SEPARATOR = "\0"
 
 
 @instead(
@@ -138,7 +138,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         Returns:
             The number of values removed.
         """
-        return await self._map.delete_prefix(_checked(key) + _BETWEEN, **options)
+        return await self._map.delete_prefix(_checked(key) + _SEPARATOR, **options)
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
         """Remove all keys and values.
@@ -155,7 +155,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             key: The key, a string without NUL characters.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return await self._map.values(prefix=_checked(key) + _BETWEEN, **options)
+        return await self._map.values(prefix=_checked(key) + _SEPARATOR, **options)
 
     async def contains(self, key: str, value: V, **options: Unpack[ReadOptions]) -> bool:
         """Return whether a key has the given value.
@@ -193,7 +193,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
                 raise
         options["timeout"] = left.seconds()
         pairs = await self._map.keys(prefix=prefix, **options)
-        return list(await to_dict((pair.partition(_BETWEEN)[0], None) for pair in pairs))
+        return list(await to_dict((pair.partition(_SEPARATOR)[0], None) for pair in pairs))
 
     async def items(
         self, *, prefix: str = "", **options: Unpack[ReadOptions]
@@ -208,7 +208,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
 
         def add(pairs: list[tuple[str, V]]) -> None:
             for pair, value in pairs:
-                found.setdefault(pair.partition(_BETWEEN)[0], []).append(value)
+                found.setdefault(pair.partition(_SEPARATOR)[0], []).append(value)
 
         snapshot = await self._map.snapshot(prefix=prefix, **options)
         await each(slices(snapshot.items.items()), add)
@@ -253,7 +253,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
             replaces missed events; its snapshot is a dict with keys of that form.
         """
-        prefix = None if key is None else _checked(key) + _BETWEEN
+        prefix = None if key is None else _checked(key) + _SEPARATOR
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer, follow=follow)
 
     async def _distinct_keys(
@@ -296,17 +296,17 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
 def pair_key(key: str, essence: bytes) -> str:
     """Return the stored key of a pair, given the canonical bytes of its value."""
     digest = hashlib.blake2b(essence, digest_size=16).hexdigest()
-    return f"{_checked(key)}{_BETWEEN}{digest}"
+    return f"{_checked(key)}{_SEPARATOR}{digest}"
 
 
 def _with_digest(pair: str, essence: bytes) -> str:
     """Return a stored key with the digest of another encoding of its value."""
-    return pair_key(pair.partition(_BETWEEN)[0], essence)
+    return pair_key(pair.partition(_SEPARATOR)[0], essence)
 
 
 def _checked(key: object) -> str:
     """Return the key as a plain string. Raises UsageError for a non-string or a NUL character."""
     key = plain_key(key)
-    if not isinstance(key, str) or _BETWEEN in key:
+    if not isinstance(key, str) or _SEPARATOR in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")
     return str.__str__(key)  # an enum member would format as its name

@@ -103,7 +103,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         self._client.check_alone(f"create(parents=True) of {self!r}")
         budget, names = Deadline(options.get("timeout")), path.split("/")
         values = self._map._values  # noqa: SLF001 - package-internal
-        made, leaf, empty = "", Encoded(values, data), Encoded(values, self._nothing(data))
+        made, leaf, empty = "", Encoded(values, data), Encoded(values, self._parent_value(data))
 
         async def grow(node: str, value: Encoded, owned_by: int) -> int | None:
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
@@ -126,7 +126,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
                     raise partly_done(error, f"parents down to {made!r} were made") from error
                 raise
 
-    def _nothing(self, data: bytes) -> bytes:
+    def _parent_value(self, data: bytes) -> bytes:
         """Return the value for a created ancestor.
 
         This is the encoding of None, or `data` if the tree's type does not allow None.

@@ -129,12 +129,12 @@ class TreeMachine(MapMachine):
         """
         below, names = path + "/", dict[str, None]()
         start = below + after + "\0" if after else below
-        last, looked, size_bytes = after, 0, 0
+        last, scanned, size_bytes = after, 0, 0
         while (key := next(self._keys.walk(start), None)) is not None and key.startswith(below):
             name, slash, _ = key[len(below) :].partition("/")
-            looked += 1
+            scanned += 1
             is_full = len(names) >= PAGE_KEYS_MAX or size_bytes > PAGE_BYTES_MAX
-            if last > after and (is_full or looked > LOOKED_MAX):
+            if last > after and (is_full or scanned > LOOKED_MAX):
                 return list(names), last
             if not slash and name > last:
                 names[name] = None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _DOUBLINGS_MAX = 6
 
-_TURNS: WeakKeyDictionary[ResourceHandle, WeakValueDictionary[str, anyio.Lock]] = (
+_KEY_LOCKS: WeakKeyDictionary[ResourceHandle, WeakValueDictionary[str, anyio.Lock]] = (
     WeakKeyDictionary()
 )
 """The local lock of each key being modified. A lock exists while a task holds or awaits it."""
@@ -36,7 +36,7 @@ _HOLDERS: WeakKeyDictionary[anyio.Lock, object] = WeakKeyDictionary()
 async def turn(resource: ResourceHandle, key: str, left: Deadline) -> AsyncIterator[None]:
     """Hold this client's local lock for modifying a key. Callers acquire it in arrival order."""
     resource.client.check_alone(f"modifying {resource.type_name} {resource.name!r}")
-    turns = _TURNS.setdefault(resource, WeakValueDictionary())
+    turns = _KEY_LOCKS.setdefault(resource, WeakValueDictionary())
     lock = turns.get(key)
     if lock is None:
         lock = turns[key] = anyio.Lock(fast_acquire=True)

@@ -660,10 +660,10 @@ class MapMachine(HistoryMachine):
         reload.
         """
         context.worked(len(keys))
-        is_told = len(keys) <= CLEAR_KEYS_MAX and self._subscriptions.are_few(keys, EVENTS_MAX)
+        reports_each = len(keys) <= CLEAR_KEYS_MAX and self._subscriptions.are_few(keys, EVENTS_MAX)
         for key in keys:
-            self._remove(context, key, kind if is_told else "")
-        if not is_told:
+            self._remove(context, key, kind if reports_each else "")
+        if not reports_each:
             context.publish(self._subscriptions.everybody(), MISSED)
             self._folkmoot_record(context, MISSED)
 

@@ -24,7 +24,7 @@ from folkmoot.primitives.values.interruption import uninterrupted
 
 ABSENT: Any = object()
 """The value of a late field that was never set, and the default of a field that has none."""
-_MADE: Any = object()
+_FACTORY: Any = object()
 """A marker that stands for the default of a field with a default factory."""
 
 
@@ -154,7 +154,7 @@ class Fields:
                 if name not in data:
                     continue
                 # Do not call the factory, whose result may vary. Only empty containers count.
-                if default is _MADE:
+                if default is _FACTORY:
                     is_default = data[name] in ([], {})
                 else:
                     part = getattr(value, name)
@@ -172,13 +172,17 @@ def _fields(kind: Any) -> list[_Field]:
     if attrs.has(kind):
         for one in attrs.fields(kind):
             default = ABSENT if one.default is attrs.NOTHING else one.default
-            is_made = type(default) is type(attrs.Factory(list))
-            found.append(_Field(one.name, not one.init, one.eq, _MADE if is_made else default))
+            has_factory = type(default) is type(attrs.Factory(list))
+            found.append(
+                _Field(one.name, not one.init, one.eq, _FACTORY if has_factory else default)
+            )
         return found
     for one in dataclasses.fields(kind):
         default = ABSENT if one.default is dataclasses.MISSING else one.default
-        is_made = one.default_factory is not dataclasses.MISSING
-        found.append(_Field(one.name, not one.init, one.compare, _MADE if is_made else default))
+        has_factory = one.default_factory is not dataclasses.MISSING
+        found.append(
+            _Field(one.name, not one.init, one.compare, _FACTORY if has_factory else default)
+        )
     return found
 
 

@@ -55,7 +55,7 @@ from folkmoot.primitives.values.typed_models import is_model, model_items, regis
 
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
-_MADE_ANEW = ", as the class changes it each time it is made: do that before, in a function"
+_CONSTRUCTOR_HINT = ", as the class changes it each time it is made: do that before, in a function"
 _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
 
@@ -78,7 +78,7 @@ class Structure:
         self._brief: cattrs.Converter | None = None
         error = self._refusal(kind)
         if error is not None:
-            field, wrong = self._at_fault(kind)
+            field, wrong = self._unsupported_field(kind)
             why = str(error)
             if isinstance(error, cattrs.StructureHandlerNotFoundError):
                 why = f"{wrong!r} has no form as plain data"
@@ -173,7 +173,7 @@ class Structure:
     def _loss_of_fields(self, value: object, back: object) -> str:
         for name in self._fields.stored(type(value)):
             loss = self._loss(getattr(value, name, ABSENT), getattr(back, name, ABSENT))
-            if loss and (is_compared(type(value), name) or not loss.endswith(_MADE_ANEW)):
+            if loss and (is_compared(type(value), name) or not loss.endswith(_CONSTRUCTOR_HINT)):
                 return f".{name}{loss}"
         return ""
 
@@ -225,7 +225,7 @@ class Structure:
             return error
         return None
 
-    def _at_fault(self, kind: object) -> tuple[str, object]:
+    def _unsupported_field(self, kind: object) -> tuple[str, object]:
         """Return the path and type of the field that makes `kind` unsupported.
 
         A breadth-first search finds the first unsupported type whose components are all supported.
@@ -255,7 +255,7 @@ def _change(value: object, back: object) -> str:
         return ": the secret would be stored masked; add a field serializer that reveals it"
     if value == back or str(value) == str(back):
         return ""
-    return f": {value!r:.60} would come back as {back!r:.60}{_MADE_ANEW}"
+    return f": {value!r:.60} would come back as {back!r:.60}{_CONSTRUCTOR_HINT}"
 
 
 def _is_collection(value: object) -> bool:
@@ -281,7 +281,7 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
     converter.register_structure_hook_factory(_is_stored_by_name, lambda _: _from_name)
     converter.register_unstructure_hook_factory(_is_stored_by_name, lambda _: _to_name)
     converter.register_unstructure_hook_factory(_has_number_keys, _write_number_keys)
-    _tell_types_of_named_tuples(converter)
+    _resolve_named_tuples(converter)
     _look_through_qualifiers(converter)
     fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
@@ -309,7 +309,7 @@ def _choose_hooks_uninterrupted(converter: cattrs.Converter) -> None:
     )
 
 
-def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
+def _resolve_named_tuples(converter: cattrs.Converter) -> None:
     """Register hooks that resolve the field types of named tuples.
 
     cattrs does not resolve them in modules that use `from __future__ import annotations`.

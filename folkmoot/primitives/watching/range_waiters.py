@@ -78,12 +78,12 @@ class Waiters(WaitList[RangeWaiter]):
         self.on_change: Callable[[int], None] | None = None
         """Called with each session whose number of requests may have changed."""
         self._low, self._high = low, high
-        self._arrange()
+        self._reindex()
 
     def set_bounds(self, low: int, high: int) -> None:
         """Reindex the waiters after the counter's bounds have changed."""
         self._low, self._high = low, high
-        self._arrange()
+        self._reindex()
 
     def snapshot(self) -> list[object]:
         """Return the fields of each request, in order."""
@@ -104,7 +104,7 @@ class Waiters(WaitList[RangeWaiter]):
     def add(self, session: int, request: int, wanted: RangeWaiter) -> None:
         """Add a request that the present value does not satisfy."""
         if self._numbered > 2 * len(self.all) + _SMALL:
-            self._arrange()
+            self._reindex()
         super().add(session, request, wanted)
         self._place(wanted)
         if self.on_change is not None:
@@ -145,7 +145,7 @@ class Waiters(WaitList[RangeWaiter]):
     def _has_two_bounds(self, waiter: RangeWaiter) -> bool:
         return self._low < waiter.at_least < waiter.at_most < self._high
 
-    def _arrange(self) -> None:
+    def _reindex(self) -> None:
         """Rebuild the indexes from the waiting requests, dropping the withdrawn ones."""
         self._numbered = 0
         self._rising = []

@@ -219,7 +219,7 @@ class Subscriptions:
         if len(self._lengths) == 1 and not self._keys:
             (length,) = self._lengths
             return self._prefixes.get(key[:length], ())
-        fitting = self._fitting(key)
+        fitting = self._matching_lists(key)
         if not fitting:
             return ()
         return fitting[0] if len(fitting) == 1 else sorted(set().union(*fitting))
@@ -240,12 +240,12 @@ class Subscriptions:
         needs only the lengths of the subscriber lists, so a rejection is cheap.
         """
         for key in keys:
-            most -= sum(map(len, self._fitting(key)))
+            most -= sum(map(len, self._matching_lists(key)))
             if most < 0:
                 return False
         return True
 
-    def _fitting(self, key: str) -> list[list[int]]:
+    def _matching_lists(self, key: str) -> list[list[int]]:
         """Return the subscriber list of each filter that matches `key`."""
         exact = self._keys.get(key)
         found = [] if exact is None else [exact]
@@ -261,7 +261,7 @@ class Subscriptions:
         # or before the key, and is no longer than the part that `nearest` shares with the key.
         nearest = self._order.last_up_to(key) if self._order else None
         if nearest is not None:
-            most = _in_common(key, nearest)
+            most = _common_prefix_length(key, nearest)
             for prefix in self._nested.get(nearest) or self._find_nested(nearest):
                 if len(prefix) > most:
                     break
@@ -352,7 +352,7 @@ class Subscriptions:
             )
 
 
-def _in_common(key: str, other: str) -> int:
+def _common_prefix_length(key: str, other: str) -> int:
     """Return the length of the common prefix. A binary search beats a loop over characters."""
     if key.startswith(other):
         return len(other)

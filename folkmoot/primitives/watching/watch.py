@@ -55,7 +55,7 @@ _READING_EVENTS = 65_536
 
 Reading a large map is slow, and an overflow would force the watch to start again.
 """
-_ASK_AGAIN_S = 0.05
+_RESYNC_POLL_S = 0.05
 _CUTS_MAX = 8
 """The number of attempts to read the state before the watch raises `Overloaded`."""
 
@@ -426,7 +426,7 @@ class Watch(Reader[WatchEvent, C]):
             is_owed, index = await ask(consistency=Consistency.SEQUENTIAL, at_least=self.revision)
             if not is_owed:
                 break
-            await sleep(_ASK_AGAIN_S)
+            await sleep(_RESYNC_POLL_S)
         if self._end is not None:
             # An ended watch gets no "resync" event, so missing events would go unnoticed.
             raise self._end
