@@ -69,7 +69,7 @@ class IdGenerator(Proxy):
         Only one task fetches at a time. Otherwise IDs from a later block could be returned first.
         """
         budget = Deadline(options.get("timeout"))
-        with budget.limit(f"{self!r}: no id was asked for within the timeout", self._client):
+        with budget.limit(f"{self!r}: timed out while another call reserved IDs", self._client):
             await self._fetching.acquire()
         try:
             if not self._left:

@@ -43,8 +43,8 @@ async def turn(resource: ResourceHandle, key: str, left: Deadline) -> AsyncItera
     if lock.locked():
         if _HOLDERS.get(lock) is caller():
             raise UsageError(
-                f"{resource!r}, key {key!r}: a function that modifies it modifies it again, which "
-                "would wait for itself"
+                f"{resource!r}, key {key!r}: a nested modify() of the same key "
+                "would wait for itself: return the new value from the outer function instead"
             )
         message = f"{resource!r}, key {key!r}: other tasks of this client were changing it"
         with left.limit(message, resource.client):
