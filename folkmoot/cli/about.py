@@ -1,4 +1,4 @@
-"""`version` and `completion`: what a user asks of the program itself."""
+"""`version` and `completion`: commands about the CLI itself, which need no cluster."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def version(options: Options) -> None:
 
 
 def tell_version(options: Options) -> None:
-    """Print it, for `version` and `--version`."""
+    """Print the version information, for both `version` and `--version`."""
     data = {
         "folkmoot": __version__,
         "python": platform.python_version(),

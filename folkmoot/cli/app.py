@@ -1,7 +1,8 @@
-"""The program: its list of commands, which load where they are used, and its one way to end.
+"""The table of commands, and `run`, which turns a command line into an exit code.
 
-`folkmoot --help` reads the table below and imports no command; a test holds the table and the
-commands together. Whatever a command raises ends here, and is told by `report.py`.
+Each command is imported on first use. `folkmoot --help` reads only the table, and a test checks
+that the table matches the commands. `run` catches every exception that a command raises, and passes
+it to `common/report.py`.
 """
 
 from __future__ import annotations
@@ -134,11 +135,11 @@ class Program(CliGroup):
         self.params.extend(self.common)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names, in the order of the help."""
+        """Return the command names, in the order that the help lists them."""
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import the command; None where there is none of that name."""
+        """Import and return a command, or return None if the name is unknown."""
         if cmd_name not in COMMANDS:
             return None
         module, _, attribute = COMMANDS[cmd_name][0].partition(":")
@@ -146,14 +147,14 @@ class Program(CliGroup):
         return command
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the commands by what they are for, then the options."""
+        """Write the commands, grouped into sections, and then the options."""
         for heading, section in SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name, text) for name, (_, text) in section.items()])
         write_options(self, self.common, ctx, formatter)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Say how to begin, in words that can be typed here."""
+        """Suggest the first commands to try, with a program path that works in this shell."""
         formatter.write_paragraph()
         with formatter.indentation():
             formatter.write_dl([(typed(command), text) for command, text in BEGIN])
@@ -193,7 +194,7 @@ program = Program(
 
 
 def run(arguments: Sequence[str] | None = None) -> int:
-    """Run one command line; print what went wrong; return the exit code. The only way out."""
+    """Run one command line, report any error, and return the exit code."""
     words = sys.argv[1:] if arguments is None else list(arguments)
     options = Options()
     open_missing_streams()
@@ -205,7 +206,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         code = _run(words, options)
         sys.stdout.flush()
     except BaseException as error:  # noqa: BLE001 - everything ends here
-        # What cannot be read may stand before --json.
+        # Parsing may have failed before it reached --json, so search the arguments too.
         as_json = options.json or (isinstance(error, click.ClickException) and wants_json(words))
         return report(error, as_json=as_json, debug=options.debug, applied=options.applied)
     return code

@@ -1,4 +1,4 @@
-"""Types of arguments on the command line: numbers, names, and other words for a command."""
+"""Click parameter types, and suggestions for an unknown command name."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class Days(Whole):
 
 
 class Name(click.types.StringParamType):
-    """A name of the user's own. All of them are text: a shell may hand over any bytes."""
+    """A resource name or key. A shell can pass arbitrary bytes, so invalid UTF-8 is rejected."""
 
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
@@ -97,7 +97,7 @@ class DataDirectory(click.Path):
 def moment(
     context: click.Context, parameter: click.Parameter, value: str | None
 ) -> int | datetime | None:
-    """Read the index of an entry, or a time; without a zone it is this machine's."""
+    """Parse a log index or an ISO 8601 time. A time without a zone is local."""
     if value is None or value.isdecimal():
         return None if value is None else int(value)
     try:
@@ -111,18 +111,18 @@ def moment(
 
 
 def bytes_of(word: str) -> bytes:
-    """What was typed, as UTF-8; as it came, where Python could not read it as text."""
+    """Encode an argument as UTF-8, or recover its original bytes if Python could not decode it."""
     try:
         return word.encode()
-    except UnicodeEncodeError:  # it stands for bytes that the locale does not know
+    except UnicodeEncodeError:  # surrogate escapes for bytes that are invalid in the locale
         return os.fsencode(word)
 
 
 class Key(Name):
-    """A key, without which `items` may have been meant."""
+    """A key argument. If it is missing, the error suggests the `items` command."""
 
     def get_missing_message(self, param: click.Parameter, ctx: click.Context | None = None) -> str:
-        """Say how to print all of them."""
+        """Return a hint on how to print all entries."""
         return "`folkmoot items MAP` prints all of them."
 
 
@@ -148,13 +148,15 @@ _ALIKE = (
     "restore load import",
     "validate check verify test",
 )
-"""Words that others have for our commands."""
+"""Groups of synonyms, used to suggest a command when the user types an unknown one."""
 _NESTED = {"backup": "snapshot save", "save": "snapshot save", "restore": "snapshot restore"}
-"""These come first: `export` and `import` are similar, but do not make or restore a backup."""
+"""Subcommands to suggest for an unknown word. They take precedence over `_ALIKE`, which would
+suggest `export` or `import`, although neither makes or restores a backup.
+"""
 
 
 def command_meant(word: str, commands: Collection[str]) -> str:
-    """Return the one of these commands that an unknown word may stand for, or ""."""
+    """Return the command that the user probably meant by an unknown `word`, or ""."""
     from folkmoot.core.diagnostics.usage_hints import corrected
 
     if (nested := _NESTED.get(word.lower())) and nested.split()[0] in commands:

@@ -1,7 +1,7 @@
-"""Output that nobody takes: the pipe is full, Ctrl-S was typed, or the reader has gone.
+"""Handles blocked standard streams: a full pipe, a terminal paused by Ctrl-S, or a lost reader.
 
-A write that waits stops the event loop. That must not stop a server, keep a command running whose
-grant is lost, or keep us from ending when we are told to.
+A blocking write stalls the event loop. It must not stall a server, keep a child process running
+after its grant is lost, or prevent this process from exiting on a signal.
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ from typing import Any, TextIO, TypeGuard
 from folkmoot.system import interrupts
 
 WAITING_BYTES_MAX = 1 << 20
-"""So much waits for each stream. More texts are dropped, and their number is told."""
+"""The limit on queued output for each stream. Further writes are dropped, and a later message
+reports how many.
+"""
 TEXT_BYTES = 48
-"""What a waiting text takes beside its own bytes."""
+"""The memory overhead of one queued write, in addition to its data."""
 STDOUT, STDERR = 1, 2
 STREAMS = {STDOUT: "stdout", STDERR: "stderr"}
 PATIENCE_S = 1.0
-"""So long a program that is ending waits for its output to be taken."""
+"""How long an exiting program waits for blocked output to be written."""
 
 
 class OutputThread(io.RawIOBase):
@@ -43,7 +45,7 @@ class OutputThread(io.RawIOBase):
 
     @property
     def raw(self) -> OutputThread:
-        """Itself, for who asks for `sys.stdout.buffer.raw`."""
+        """This stream itself, for code that uses `sys.stdout.buffer.raw`."""
         return self
 
     def writable(self) -> bool:
@@ -58,13 +60,17 @@ class OutputThread(io.RawIOBase):
         return self._descriptor
 
     def isatty(self) -> bool:
-        """Whether it goes to a terminal."""
+        """Return whether the descriptor is a terminal."""
         return os.isatty(self._descriptor)
 
     def write(self, buffer: Any) -> int:
-        """Leave it to the thread, or drop it if too much waits."""
+        """Queue the data for the thread, or drop it if the queue is full.
+
+        If the thread is not running, the data is written directly, which can block.
+        """
         data, waiting_bytes = bytes(buffer), self._put_bytes - self._taken_bytes
-        if not self._thread.is_alive():  # a logging handler has kept the stream, or this is a fork
+        # The thread is gone after a fork, or if a log handler uses the stream after `finish`.
+        if not self._thread.is_alive():
             _write_all(self._descriptor, data)
         elif waiting_bytes < WAITING_BYTES_MAX:
             self._tell_dropped()
@@ -78,13 +84,14 @@ class OutputThread(io.RawIOBase):
         return io.TextIOWrapper(self, "utf-8", "backslashreplace", write_through=True)
 
     def replace_bypasses(self) -> None:
-        """Replace the streams of `sys` and of log handlers that write past this thread."""
+        """Redirect to this thread the `sys` and log streams that write directly to its file."""
         loggers = (logging.root, *logging.root.manager.loggerDict.values())
         places = [(one, "stream") for logger in loggers for one in getattr(logger, "handlers", ())]
         for owner, name in [*((sys, name) for name in STREAMS.values()), *places]:
             stream = getattr(owner, name, None)
             with suppress(OSError, ValueError, AttributeError):  # closed, or cannot be replaced
-                # A handler keeps its file: it may rotate it, and catches the errors of a full disk.
+                # A log handler keeps a seekable file, because the handler may rotate that file, and
+                # already catches the errors of a full disk.
                 if self._is_bypass(stream) and (owner is sys or not stream.seekable()):
                     self._replaced.append(stream)
                     setattr(owner, name, self.text_stream())
@@ -98,13 +105,14 @@ class OutputThread(io.RawIOBase):
         )
 
     def finish(self) -> None:
-        """Write the rest, but wait no longer than PATIENCE_S."""
+        """Stop the thread, waiting up to `PATIENCE_S` for it to write the queued output."""
         self._tell_dropped()
         self._waiting.put(None)
         self._thread.join(PATIENCE_S)
 
     def _put(self, data: bytes) -> None:
-        # First: at a call within `+=`, another thread may come in between.
+        # Compute the size separately. A function call inside `+=` would let another thread run
+        # between the read and the write of the counter.
         size_bytes = len(data) + TEXT_BYTES
         self._put_bytes += size_bytes
         self._waiting.put(data)
@@ -117,7 +125,7 @@ class OutputThread(io.RawIOBase):
     def _pass_on(self) -> None:
         texts: list[bytes | None] = []
         while None not in texts:
-            # All at once: beside a busy event loop, this thread has few turns.
+            # Take the whole queue, because a busy event loop seldom lets this thread run.
             texts = [self._waiting.get() for _ in range(max(1, self._waiting.qsize()))]
             data = b"".join(filter(None, texts))
             self._taken_bytes += len(data) + TEXT_BYTES * len(texts)
@@ -125,21 +133,22 @@ class OutputThread(io.RawIOBase):
 
 
 def _write_all(descriptor: int, data: bytes) -> None:
-    # Not through sys.stderr: Python needs the lock of its buffer to exit.
+    # Bypass `sys.stderr`: a blocked write would hold its buffer lock, which Python needs to exit.
     with suppress(OSError):
         while data:
             try:
                 data = data[os.write(descriptor, data) :]
-            except BlockingIOError:  # whoever made the pipe has made it so
+            except BlockingIOError:  # the process that created the pipe made it non-blocking
                 select.select([], [descriptor], [])
 
 
 @contextmanager
 def written_by_thread(descriptor: int) -> Iterator[OutputThread]:
-    """Let nothing that is written to `sys.stdout` or `sys.stderr` in the block wait or fail."""
+    """Redirect `sys.stdout` or `sys.stderr` to an `OutputThread` for the duration of the block."""
     try:
         os.fstat(descriptor)
-    except OSError:  # it is closed: the next file to be opened would get our output
+    except OSError:
+        # The descriptor is closed, so the next file to be opened would receive our output.
         _discard(descriptor)
     output = OutputThread(descriptor)
     redirect = redirect_stdout if descriptor == STDOUT else redirect_stderr
@@ -151,24 +160,30 @@ def written_by_thread(descriptor: int) -> Iterator[OutputThread]:
 
 
 def flush_log_handlers() -> None:
-    """Flush and close them, but wait no longer than PATIENCE_S for one that hangs."""
+    """Flush and close all log handlers, waiting at most `PATIENCE_S` in case one hangs."""
     thread = threading.Thread(target=logging.shutdown, daemon=True)
     thread.start()
     thread.join(PATIENCE_S)
 
 
 def give_up_soon() -> None:
-    """From now on, drop output that is not taken. For signal handlers, which run during a write."""
+    """Start a repeating timer that discards standard output or error if that stream is blocked.
+
+    This is meant for signal handlers, which run even while the event loop is blocked in a write.
+    """
     interrupts.set_alarm(_give_up, PATIENCE_S, PATIENCE_S)
 
 
 def stop_giving_up() -> None:
-    """Undo `give_up_soon`, if it was called: its timer would kill a Python that is exiting."""
+    """Cancel any timer from `give_up_soon`, whose signal would kill an exiting interpreter."""
     interrupts.cancel_alarm(_give_up)
 
 
 def _give_up(*signalled: object) -> None:
-    """Python repeats the write that the signal has interrupted, and then it goes nowhere."""
+    """Redirect each blocked standard stream to the null device.
+
+    Python then retries the write that the timer's signal interrupted, and the write completes.
+    """
     for descriptor in STREAMS:
         if not select.select([], [descriptor], [], 0)[1]:
             _discard(descriptor)

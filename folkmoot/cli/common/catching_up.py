@@ -1,7 +1,7 @@
-"""The progress of a member that receives a snapshot, as a bar.
+"""Progress bars for members that are receiving a snapshot.
 
-A member that was away for long is sent the state first, and then the log that goes on from it (see
-`docs/internals`). This is its progress, as it says itself, or the leader of it.
+A member that lags far behind receives a snapshot, and then the log entries after it (see
+`docs/internals`). Either that member or the leader reports the progress.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""From the common options to an open cluster, for the commands that need a session."""
+"""Opens a cluster from the common options, for the commands that need a session."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ CONNECT_TIMEOUT_MAX_S = 600.0
 
 
 class Warnings(logging.Handler):
-    """Tells what the client warns of, as that no server can be reached, like the command's own."""
+    """Prints the client's log warnings, such as for an unreachable server, as notices."""
 
     def __init__(self, options: Options) -> None:
         super().__init__(logging.WARNING)
         self._options = options
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Tell it; with --json it is silent, and the error at the end says the same."""
+        """Print the record as a notice. --json suppresses notices, but not the final error."""
         self._options.notice(record.getMessage())
 
 
 @contextmanager
 def telling_warnings(options: Options) -> Iterator[None]:
-    """Tell what the package logs while the block runs."""
+    """Print the `folkmoot` logger's warnings and errors as notices during the block."""
     log, handler = logging.getLogger("folkmoot"), Warnings(options)
     log.addHandler(handler)
     try:
@@ -59,7 +59,8 @@ async def connected(
     if options.past is not None:
         yield options.past
         return
-    addresses_of(options.url)  # or a mistyped url would be taken as the path of an embedded node
+    # Validate the URL, so that a mistyped one is not taken for the path of an embedded node.
+    addresses_of(options.url)
     if (root := shared_path(options.url)) is not None:
         from folkmoot.cli.common import shared_directory
 

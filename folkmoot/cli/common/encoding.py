@@ -30,7 +30,11 @@ async def typed_values(
     explicit: str | None,
     timeout_s: float | None,
 ) -> TypedValues:
-    """Use --codec, else the codec record, else the samples. Raises AmbiguousCodec."""
+    """Return a converter for a resource's values.
+
+    The codec comes from --codec (`explicit`), else from the resource's codec record, else from the
+    sample values. Raises AmbiguousCodec if the samples do not determine it.
+    """
     info = None if explicit else await stored_info(cluster, name, timeout_s)
     return TypedValues.of(f"{type_name} {name!r}", info.codec if info else None, samples, explicit)
 
@@ -38,7 +42,7 @@ async def typed_values(
 async def check_write_codec(
     cluster: Cluster, name: str, explicit: str | None, timeout_s: float | None
 ) -> None:
-    """Raise UsageError if --codec contradicts the record, because readers follow the record."""
+    """Raise UsageError if --codec differs from the resource's recorded codec, which readers use."""
     info = await stored_info(cluster, name, timeout_s) if explicit else None
     if info and info.codec and StoredCodec(name, info.codec).name != explicit:
         raise UsageError(

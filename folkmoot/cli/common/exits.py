@@ -1,7 +1,7 @@
-"""Exit codes, and the way from an error to one line, a hint and an exit code.
+"""Exit codes, and the mapping from an error to a message, a hint and an exit code.
 
-The only such table of the command line; docs/command-line.md shows it to users. Codes from 64 to 78
-mean what sysexits.h says; 126 and above are the shell's.
+All commands use this mapping, and docs/command-line.md documents it. Codes from 64 to 78 follow
+sysexits.h, and codes from 126 follow the shell's conventions.
 """
 
 from __future__ import annotations
@@ -25,11 +25,13 @@ class ExitCode(enum.IntEnum):
     USAGE = 2
     """The command line, the environment or the configuration file is wrong. Nothing was sent."""
     UNAVAILABLE = 69
-    """No server was reached, none leads, or it is overloaded. Nothing was applied: repeating is
-    safe."""
+    """No server was reached, there is no leader, or the cluster is overloaded. Nothing was applied,
+    so it is safe to retry.
+    """
     INTERNAL = 70
-    """A bug: in a state machine, which stops the server at that entry or gives an answer that
-    cannot be sent, or in this program."""
+    """A bug in this program or in a state machine. A state machine's bug either stops the server at
+    the failing log entry, or produces a result that cannot be sent.
+    """
     CANNOT_START = 73
     """The server cannot start: its address is in use, or another process has its data directory; or
     it was removed from its cluster, or belongs to another one."""
@@ -39,20 +41,22 @@ class ExitCode(enum.IntEnum):
     NOT_GRANTED = 75
     """The lock or the leadership was not granted in time; the command was not run."""
     PROTOCOL = 76
-    """What answered does not speak this protocol version, or belongs to another cluster."""
+    """The server does not speak this protocol version, or belongs to another cluster."""
     DENIED = 77
     """This client lacks the right, or its token is not accepted. Nothing was applied."""
     GRANT_LOST = 79
     """The lock or the leadership was lost while the command ran; the command was stopped."""
     OUTCOME_UNKNOWN = 80
-    """Sent, and no answer came: it was applied once or not at all. Or it failed after a change."""
+    """The request got no response, so it was applied once or not at all. Also used when a command
+    fails after it has made a change.
+    """
     NOT_EXECUTABLE = 126
     NOT_FOUND = 127
     INTERRUPTED = 130
 
 
 class CannotStart(errors.FolkmootError):
-    """The server cannot start: the configuration asks for what cannot be had here and now."""
+    """The server cannot start, because something that its configuration needs is unavailable."""
 
     code = "cannot_start"
 
@@ -64,7 +68,7 @@ class Absent(errors.FolkmootError):
 
 
 class NoSession(errors.ConnectionLost):
-    """No server gave us a session in time. Some may have answered, without a majority say."""
+    """No session was opened in time. Servers may be reachable, but lack a quorum, for example."""
 
 
 class NotFound(errors.FolkmootError):
@@ -80,17 +84,17 @@ class NotExecutable(errors.FolkmootError):
 
 
 class TooLong(NotExecutable):
-    """The program cannot be run with arguments or variables that are so long."""
+    """The program's arguments or environment exceed the operating system's size limit."""
 
 
 class ServerDied(errors.FolkmootError):
-    """A server process ended that should be running. The message has its last lines."""
+    """A server process exited unexpectedly. The message includes its last lines of output."""
 
     code = "server_died"
 
 
 _DISK = {errno.ENOSPC, errno.EDQUOT, errno.EIO}
-"""What the operating system says of a disk that is full or broken."""
+"""The error numbers that indicate a full or failing disk."""
 
 
 class Failure(NamedTuple):
@@ -98,7 +102,7 @@ class Failure(NamedTuple):
 
     exit_code: int
     code: str
-    """The error's stable word, as in `folkmoot.core.errors`."""
+    """The stable identifier of the error, as in `folkmoot.core.errors`."""
     message: str
     hint: str
     applied: str
@@ -110,7 +114,7 @@ _ANOTHER = (
     "starts a local cluster"
 )
 OTHER_RELEASE = "speaks protocol version"
-"""In the error of a connection to a server of another release."""
+"""The text that identifies a connection error as a protocol version mismatch."""
 _RELEASES = (
     "the servers run another release: use the CLI of that release, and see docs/upgrading.md"
 )
@@ -129,7 +133,7 @@ _HINT_BY_CAUSE = {
     "during the TLS handshake": _TLS_MISMATCH,
 }
 
-# First match wins: a class stands above its base.
+# The first match wins, so each class must precede its base classes.
 _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
     (NoSession, ExitCode.UNAVAILABLE, f"{_ANOTHER}; `folkmoot status` shows which members are up"),
     (errors.ConnectionLost, ExitCode.UNAVAILABLE, _ANOTHER),
@@ -193,7 +197,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The errors themselves, without the groups that task groups wrap around them."""
+    """Yield the individual exceptions, flattening any nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)
@@ -202,9 +206,9 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def after_change(failure: Failure, applied: errors.Applied) -> Failure:
-    """The failure of a command that had `applied` its change, or maybe a part of it, before.
+    """Adjust a failure if the command had already applied all or part of its change.
 
-    Its own exit code and hint would say that nothing has changed, and that repeating is safe.
+    The original exit code and hint could imply that nothing changed, and that a retry is safe.
     """
     if applied == "no":
         return failure
@@ -225,10 +229,10 @@ def _hint_for_cause(message: str, exit_code: ExitCode) -> str:
 
 
 def failure_of(error: BaseException) -> Failure | None:
-    """Describe an error that can happen to a user; None for what only a bug can raise.
+    """Describe an expected error, or return None for an exception that indicates a bug in the CLI.
 
-    Of several that were raised together the first one of ours is told: the others are mostly its
-    consequences.
+    In an exception group, the first `FolkmootError` is reported, because the other exceptions are
+    usually its consequences.
     """
     found = list(leaves(error))
     for leaf in found:
@@ -239,7 +243,7 @@ def failure_of(error: BaseException) -> Failure | None:
                     own = _hint_for_cause(message, exit_code) or leaf.hint
                     return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:
-        # By name: its module has much to import, only to say this.
+        # Match the class by name, because its module is slow to import.
         if any(kind.__name__ == "MachineFault" for kind in type(leaf).__mro__):
             return Failure(ExitCode.INTERNAL, "machine_fault", str(leaf), "", "maybe")
         if isinstance(leaf, OSError) and not isinstance(leaf, BrokenPipeError):

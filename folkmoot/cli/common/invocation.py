@@ -1,7 +1,7 @@
-"""The way in which this program was called, so that a hint works as it is printed.
+"""Finds out how this program was invoked, so that commands in hints can be pasted into a shell.
 
-In a virtual environment that is not activated `folkmoot up` is "command not found", and
-`.venv/bin/folkmoot up` is what to type.
+For example, if a virtual environment is not activated, the shell cannot find `folkmoot up`, so the
+hint must say `.venv/bin/folkmoot up`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ NAMES = ("folkmoot", "moot")
 
 
 def program_name() -> str:
-    """The name for usage lines and completion: as it was called, without the path to it."""
+    """Return the name for usage lines and completion: `moot` if invoked so, else `folkmoot`."""
     called = os.path.basename(sys.argv[0])
     return called if called in NAMES else NAMES[0]
 
@@ -27,8 +27,10 @@ def completion_variable(name: str) -> str:
 
 
 def typed(text: str) -> str:
-    """Return `text` with its commands as they can be typed: "folkmoot" where it begins, and where
-    it stands behind a backtick."""
+    """Rewrite the commands in `text` with a program path that works in the user's shell.
+
+    A command is the word "folkmoot" at the start of the text or after a backtick.
+    """
     here = _path_to_program()
     if text.startswith("folkmoot "):
         text = here + text.removeprefix("folkmoot")
@@ -50,10 +52,10 @@ def _path_to_program() -> str:
 
 
 def _shortest(path: str) -> str:
-    """The path from here if it lies below, else the whole path."""
+    """Return a relative path if `path` is under the working directory, else an absolute path."""
     whole = os.path.abspath(path)
     try:
         below = os.path.relpath(whole)
-    except (OSError, ValueError):  # there is no "here" any more, or it is on another drive
+    except (OSError, ValueError):  # the working directory was deleted, or is on another drive
         return whole
     return whole if below.startswith(os.pardir) else below

@@ -1,4 +1,7 @@
-"""Where a command finds a lease's ID. Arguments show in `ps`, so there are two other sources."""
+"""Reads a lease ID from an argument, the environment or standard input.
+
+The last two keep the ID secret, whereas other users can see arguments with `ps`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""--machine MODULE:CLASS: state machines of the user's own, by the names of their classes.
+"""The option --machine MODULE:CLASS, which loads custom state machines.
 
-For the commands that run servers, and for those that read what servers have written.
+It is used by the commands that run servers, and by those that read a server's files.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def _reserved_stdout() -> Iterator[IO[str]]:
     original = sys.stdout
     with ExitStack() as stack:
         reserved: IO[str] = original
-        # Extensions and subprocesses write to the descriptor.
+        # Redirect the descriptor too, since C extensions and subprocesses bypass `sys.stdout`.
         if sys.__stdout__ is not None and original is sys.__stdout__:
             original.flush()
             reserved = stack.enter_context(

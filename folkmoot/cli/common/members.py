@@ -1,7 +1,7 @@
-"""Ask the members of a cluster how they are, each for itself, and put their answers together.
+"""Requests each member's status directly, and merges the responses into a `ClusterView`.
 
-No session is opened, no leader is needed and a member that is down is part of the answer: this is
-for looking at clusters that may be in trouble.
+This works on an unhealthy cluster: it needs neither a session nor a leader, and an unreachable
+member is reported as down.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from folkmoot.core.errors import (
 from folkmoot.views.members import ClusterView, MemberView, merge, newness
 
 STATUS_TIMEOUT_S = 2.0
-"""Without --timeout, a member that has not responded by then counts as down."""
+"""Without --timeout, how long a member has to respond before it counts as down."""
 _RETRY_S = 0.25
 _UNREPEATABLE = frozenset({"transfer_leader", "remove_member", "promote_member", "demote_member"})
 """The operations whose repetition could fail because the first attempt has succeeded."""
@@ -47,10 +47,10 @@ _T = TypeVar("_T")
 async def ask(
     address: str, operation: str, *arguments: object, timeout_s: float, who: Expected = ANYONE
 ) -> Any:
-    """Ask the one server at `address`, if it is `who` is expected; return its answer.
+    """Send an admin request to the server at `address`, which must match `who`.
 
-    Raises ConnectionLost naming the address, RemoteProtocolError for what is no folkmoot server,
-    and what the server itself answered with.
+    Returns the result, or raises the error that the server sent. Raises ConnectionLost with the
+    address if the connection fails, and RemoteProtocolError if the peer is not a Folkmoot server.
     """
 
     async def once() -> object:
@@ -85,9 +85,9 @@ async def across_servers(address: str, attempt: Callable[[], Awaitable[_T]]) -> 
 async def ask_member(
     member: MemberView, operation: str, *arguments: object, timeout_s: float, or_any: bool = False
 ) -> Any:
-    """Ask a member that `look` has found, and no other server in its place.
+    """Send an admin request to a member that `look` found, after verifying its identity.
 
-    `or_any`: another member of its cluster will do, should a load balancer lead there.
+    With `or_any`, any member of the same cluster may respond, as happens behind a load balancer.
     """
     address = member.address_from_here
     who = Expected(member.cluster_id, 0 if or_any else member.node_id)
@@ -104,7 +104,10 @@ def best_informed(view: ClusterView, timeout_s: float) -> AbstractAsyncContextMa
 async def ask_best_informed(
     view: ClusterView, timeout_s: float, questions: Callable[[Conversation], Awaitable[_T]]
 ) -> _T:
-    """Run `questions` with `best_informed`. They start again if a `shared://` server changes."""
+    """Call `questions` with a connection from `best_informed`, and return its result.
+
+    The call is repeated if the server of a `shared://` directory is replaced meanwhile.
+    """
 
     async def attempt() -> _T:
         async with best_informed(view, timeout_s) as talk:
@@ -120,7 +123,7 @@ def _best_informed(view: ClusterView) -> MemberView:
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
-    """Ask all members. The best-informed one says who they are.
+    """Request every member's status, using the member list of the most up-to-date server.
 
     Raises ConnectionLost naming every address when none answers.
     """
@@ -181,15 +184,17 @@ def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, An
 
 
 def _authority(status: Mapping[str, Any]) -> tuple[bool, int, bool, int]:
-    """Rank a term's leader above its followers: the rest of the view is the leader's, too. Last
-    comes a server whose cluster has not begun.
+    """Return a sort key that is highest for the most authoritative status report.
+
+    Within a term, the leader outranks its followers, because the rest of the view also comes from
+    the leader. A server whose cluster has not been bootstrapped ranks lowest.
     """
     term, commit_index = newness(status)
     return bool(status["cluster_id"]), term, status["role"] == "leader", commit_index
 
 
 def _check_one_cluster(answers: Mapping[str, Mapping[str, Any] | FolkmootError]) -> None:
-    """Raise OtherCluster where the addresses that were given lead to two."""
+    """Raise OtherCluster if the responses come from more than one cluster."""
     found = {
         str(status["cluster_id"]): address
         for address, status in answers.items()

@@ -1,4 +1,4 @@
-"""The options that every command takes, before or after its name, and what they mean together."""
+"""The options that every command accepts, and the click classes that parse command lines."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ _PATH_SETTINGS = "data_dir", "storage.keyring", "tls.directory", "tls.token_file
 CONFIG_MIB_MAX = 16
 DEFAULT_TIMEOUT_S = 10.0
 VERBATIM = "folkmoot.verbatim"
-"""In the `meta` of a DataCommand's context: whether its last argument stands behind `--`."""
+"""The key in a `DataCommand`'s `context.meta` that says whether its last argument follows `--`."""
 
 
 class Options:
-    """The common options of one run. Click makes it before the command and hands it over."""
+    """The common options and state of one run. Click passes it to the command as `context.obj`."""
 
     def __init__(self) -> None:
         self._url: str | None = None
@@ -44,12 +44,17 @@ class Options:
         self.tagged = False
         self.has_warned_of_form = False
         self.tls_directory: str | None = None
-        """Stands in the place of FOLKMOOT_TLS_DIRECTORY; empty: as if that were not set."""
+        """Overrides FOLKMOOT_TLS_DIRECTORY unless None. An empty string ignores that variable."""
         self.past: Cluster | None = None
-        """What is asked in the place of a cluster (`folkmoot log replay`)."""
+        """A read-only cluster that commands use instead of connecting to --url. Its state comes
+        from a replayed log or a backup.
+        """
         self.applied: Applied = "no"
-        """What the command has changed so far: "maybe" is a part. It says so after each write, for
-        whatever fails later, be it only the output, must not be told as if nothing had happened."""
+        """Whether the command has made its change. "maybe" means that it has made a part of it.
+
+        Commands update this after each write, so that a later failure, even in printing the result,
+        is not reported as if nothing had changed.
+        """
         self._output: Output | None = None
         self._output_file: IO[str] | None = None
 
@@ -62,7 +67,9 @@ class Options:
         from folkmoot.api.url import SECURE_SCHEME, check_secure, with_scheme
 
         if self._url is None and os.environ.get(URL_VARIABLE) == "":
-            self._url = ""  # click passes it over; but a cluster was to be named, and not just any
+            # Click ignores an empty variable. The user meant to name a particular cluster, so do
+            # not fall back to the default.
+            self._url = ""
         if self._url is None:
             members = self.load().node.members
             listed = ",".join(member.client_address for member in members)
@@ -99,7 +106,7 @@ class Options:
 
     @property
     def out(self) -> Output:
-        """Where results go."""
+        """The `Output` to which the command writes its results."""
         if self._output is None:
             from folkmoot.cli.common.output import Output
 
@@ -111,7 +118,7 @@ class Options:
         self._output, self._output_file = None, file
 
     def notice(self, text: str) -> None:
-        """Tell something that is no result and no error, on standard error; with --json nothing."""
+        """Print an informational message on standard error, unless --json was given."""
         from folkmoot.core.errors import without_secrets
 
         if not self.json:
@@ -124,7 +131,7 @@ class Options:
         return closing(ProgressLine(what, total, unit=unit, is_quiet=self.json))
 
     def load(self, flags: Mapping[str, Given] | None = None) -> Loaded:
-        """Read the file of --config (if any) and the environment, and put `flags` above them.
+        """Load the settings from --config, the environment and `flags`, in rising precedence.
 
         Relative directories in a file are relative to that file. Raises ConfigError.
         """
@@ -162,7 +169,11 @@ def _keep(context: click.Context, parameter: click.Parameter, value: object) -> 
 
 
 def common_options(*, environment: bool) -> list[click.Option]:
-    """The options, anew. `environment` is for the outermost: inside, only what is typed counts."""
+    """Create a new set of the common options.
+
+    Only the top-level group passes `environment=True` to read environment variables. In a
+    subcommand, a variable would override an option that was given before the command's name.
+    """
 
     def option(*names: str, env: str | None = None, **more: Any) -> click.Option:
         return click.Option(
@@ -185,7 +196,7 @@ def common_options(*, environment: bool) -> list[click.Option]:
         option(
             "--json",
             is_flag=True,
-            is_eager=True,  # --version is read when it is met
+            is_eager=True,  # must be known before the callback of --version prints
             help="Print JSON. Streams print one document per line.",
         ),
         option(
@@ -206,9 +217,9 @@ def common_options(*, environment: bool) -> list[click.Option]:
 
 
 class CliCommand(click.Command):
-    """A command that takes the common options too, shown apart from its own.
+    """A command that also accepts the common options, which its help lists separately.
 
-    One of its own may have the name of a common one: then it stands for something nearer.
+    If the command defines an option with the name of a common one, its own option takes precedence.
     `url_help` describes --url for a command that does not accept every URL.
     """
 
@@ -224,7 +235,7 @@ class CliCommand(click.Command):
         self.params.extend(self.common)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Name the options that will have no effect, and run the command."""
+        """Print a notice for each option that will have no effect, and run the command."""
         for notice in unused_options(ctx):
             ctx.ensure_object(Options).notice(notice)
         return super().invoke(ctx)
@@ -234,7 +245,7 @@ class CliCommand(click.Command):
         write_options(self, self.common, ctx, formatter)
 
     def takes_value(self, ctx: click.Context) -> dict[str, bool]:
-        """Each option, and whether a value follows it."""
+        """Return a mapping from each option's name to whether the option takes a value."""
         return {
             name: not one.is_flag
             for one in self.get_params(ctx)
@@ -244,12 +255,11 @@ class CliCommand(click.Command):
 
 
 class DataCommand(CliCommand):
-    """A command whose arguments are names and values of the user's own, which may begin with a
-    minus: `set offsets berlin -5`.
+    """A command whose arguments may start with a minus, as in `set offsets berlin -5`.
 
-    A word that begins so and is no option of ours is an argument, as long as one is missing or it
-    is a number. One too many is an option mistyped, and is refused as such. A variadic argument
-    needs `--many`, so that a key with missing quotes is not taken for several.
+    Such a word counts as an argument if it is not a known option, and it is either a number or
+    needed for a required argument. Otherwise it is rejected as a mistyped option. A variadic
+    argument needs `--many`, so that a key with missing quotes is not taken for several keys.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -258,7 +268,7 @@ class DataCommand(CliCommand):
         needed = sum(isinstance(one, click.Argument) and one.required for one in self.params)
         is_surplus = len(arguments) > needed and any(map(_looks_like_option, arguments))
         if lacks_value or is_surplus:
-            return super().parse_args(ctx, args)  # click says what is wrong with which option
+            return super().parse_args(ctx, args)  # let click report the invalid option
         taken = sum(isinstance(one, click.Argument) and one.nargs == 1 for one in self.params)
         if arguments[taken:] and "--many" not in options and not ctx.resilient_parsing:
             surplus = f"unexpected extra argument {arguments[taken]!r}"
@@ -289,14 +299,14 @@ class DataCommand(CliCommand):
 
 
 class GuardCommand(CliCommand):
-    """A command with a NAME, and a command line to run: `lock nightly ls -la`.
+    """A command that takes a NAME and a program to run, as in `lock nightly ls -la`.
 
-    That begins with the first word behind NAME that is no option of ours, and has its own options
-    from there on, also those that we have, too. A `--` before it says the same.
+    The program starts after `--`, or at the first word after NAME that is neither an option nor an
+    option's value. All later options belong to the program, even those that Folkmoot also has.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put the `--` where it was left out, then let click read the words."""
+        """Insert `--` before the program if the user omitted it, and parse the arguments."""
         takes_value = self.takes_value(ctx)
         words, has_name = iter(enumerate(args)), False
         for position, word in words:
@@ -305,9 +315,9 @@ class GuardCommand(CliCommand):
                 if takes_value[option] and not has_value:
                     next(words, None)
             elif takes_value.get(word[:2]):
-                continue  # a short one with its value: -n3
+                continue  # a short option with its value attached, such as -n3
             elif word.startswith("-") and word != "-":
-                break  # it is there, or click says what is wrong
+                break  # either `--`, or an unknown option that click will report
             elif has_name:
                 args = [*args[:position], "--", *args[position:]]
                 break
@@ -327,7 +337,7 @@ class CliGroup(click.Group):
     command_class = CliCommand
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the words up to the command's name; without any, the help is the answer."""
+        """Parse the group's arguments. If there are none, raise NoCommand to show the help."""
         if not args and not ctx.resilient_parsing:
             raise NoCommand(f"{ctx.command_path} needs a command", ctx)
         return super().parse_args(ctx, args)
@@ -335,7 +345,7 @@ class CliGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that is meant, or say which one may have been. `help` is --help."""
+        """Find the subcommand, or fail and suggest a similar name. `help` acts like --help."""
         commands = self.list_commands(ctx)
         if args[:1] == ["help"]:
             args = ctx.args = [*args[1:], "--help"]  # older click versions reparse ctx.args
@@ -357,7 +367,7 @@ def write_options(
     ctx: click.Context,
     formatter: click.HelpFormatter,
 ) -> None:
-    """Write two lists of options: what this command alone takes, and what all take."""
+    """Write two sections of help: the command's own options, and the common options."""
     options = [one for one in command.get_params(ctx) if isinstance(one, click.Option)]
     own = [option for option in options if option not in common]
     for heading, parameters in (("Options", own), ("Common options", common)):

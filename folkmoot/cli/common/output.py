@@ -1,8 +1,8 @@
 """The output of commands: tables on a terminal, tab-separated lines in a pipe, JSON on request.
 
-The three forms say the same. Columns and keys are an interface: they are added to, and never change
-their meaning. What comes out of the cluster was written by others, so on a terminal and in tables
-control characters are shown, not obeyed.
+Scripts rely on the columns and JSON keys, so new ones may be added, but existing ones never change
+their meaning. Data from the cluster is untrusted, so control characters are escaped on a terminal
+and in tables.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def jsonable(value: object) -> object:
 
 
 def to_json(value: object, *, indent: int | None = None) -> str:
-    """One JSON document, without characters that a terminal would obey."""
+    """Serialize a value as JSON, escaping characters that a terminal could interpret."""
     text = json.dumps(jsonable(value), ensure_ascii=False, indent=indent)
     if text.isprintable():
         return text
@@ -65,7 +65,7 @@ def _escaped(character: str) -> str:
 
 
 def plain(value: object) -> str:
-    """A value as a person reads it: text as it is, nothing as "", the rest as JSON."""
+    """Format a value for display: strings and UTF-8 as text, None as "", and others as JSON."""
     if value is None:
         return ""
     if isinstance(value, str):
@@ -88,7 +88,7 @@ class Output:
 
     @property
     def use_colour(self) -> bool:
-        """Colour is for terminals that want it (https://no-color.org)."""
+        """Whether the output is a terminal that allows colour (https://no-color.org)."""
         return (
             self.is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
         )
@@ -100,7 +100,7 @@ class Output:
         return Console(file=self.file, no_color=not self.use_colour, highlight=False)
 
     def line(self, text: str) -> None:
-        """Write one line at once: the reader of a pipe must not wait for a full buffer."""
+        """Write and flush one line, so that the reader of a pipe sees it immediately."""
         if self.as_json and getattr(self.file, "encoding", None) not in (None, "utf-8", "UTF-8"):
             # The stream's own escapes, such as \xe9, are not valid JSON.
             text = _BEYOND_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
@@ -112,8 +112,10 @@ class Output:
         cast("TextIO", self.file).buffer.write(data)
 
     def show(self, data: object, text: str | None = None) -> None:
-        """One result: `data` as JSON, else `text`, which is empty for what needs no words in a
-        pipe."""
+        """Print one result: `data` with --json, and otherwise `text`.
+
+        If `text` is None, `data` is printed as a plain value. An empty `text` prints nothing.
+        """
         if self.as_json:
             self.line(to_json(data, indent=2 if self.file.isatty() else None))
         elif text is None:
@@ -122,29 +124,29 @@ class Output:
             self.line(text)
 
     def field(self, label: str, value: object) -> None:
-        """One of several fields of one thing: aligned on a terminal, tab-separated in a pipe."""
+        """Print a label and its value: aligned on a terminal, or tab-separated in a pipe."""
         label, text = printable(label), printable(plain(value))
         self.line(f"{label:<28} {text or '-'}" if self.is_terminal else f"{label}\t{text}")
 
     def paragraph(self, head: str, text: str) -> None:
-        """A sentence or more behind a head, on a terminal: further lines stand below the text."""
+        """Print `text` after `head`, wrapped to the terminal's width with a hanging indent."""
         indent = " " * (len(head) + 2)
         width = max(shutil.get_terminal_size().columns, len(indent) + 40)
         lines = textwrap.wrap(printable(text), width - len(indent)) or [""]
         self.line(f"{head}  " + f"\n{indent}".join(lines))
 
     def revision(self, data: Mapping[str, object]) -> None:
-        """What a change answers: its revision."""
+        """Print the result of a write: its revision, or all of `data` with --json."""
         revision = data["revision"]
         self.show(data, f"revision {revision}" if self.is_terminal else str(revision))
 
     def value(self, value: object) -> None:
-        """A value itself: unchanged in a pipe, made harmless on a terminal."""
+        """Print a bare value. Control characters are escaped only on a terminal."""
         text = plain(value)
         self.line(printable(text, keep="\t\n\\") if self.is_terminal else text)
 
     def event(self, data: Mapping[str, object], fields: Sequence[object]) -> None:
-        """One of a stream of results: a JSON object per line, else tab-separated fields."""
+        """Print one line of a stream: `data` with --json, and otherwise tab-separated `fields`."""
         if self.as_json:
             self.line(to_json(data))
         else:
@@ -160,13 +162,15 @@ class Output:
         note: str = "",
         essential: int = 6,
     ) -> None:
-        """Rows as a table. `columns` maps each key to its heading; a heading stands on terminals
-        only.
+        """Print rows as a table. `columns` maps each row key to its heading.
 
-        JSON has all keys of the rows, and a terminal as many of the first as fit. `right` names
-        columns that are aligned to the right; `empty` is said (on a terminal) when there are no
-        rows, and `note` below the table. The first `essential` columns are wrapped, never left out.
-        The default covers all but wide overviews, because the last column is often the answer.
+        JSON output has every key of the rows, and a pipe gets `columns` without headings. The other
+        arguments apply only on a terminal: `right` names the right-aligned columns, `empty` is
+        printed if there are no rows, and `note` is printed below the table.
+
+        A narrow terminal drops columns from the right, but wraps the first `essential` columns
+        instead. The default keeps every column of all but wide overviews, because the last column
+        is often the most important.
         """
         found = list(rows)
         if self.as_json:

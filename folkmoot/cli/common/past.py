@@ -1,4 +1,4 @@
-"""The state as of an entry of a member's log, asked by the commands that ask a cluster."""
+"""Rebuilds an earlier state from a log or a backup, for commands to read like a live cluster."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def past_state(
     with_events: bool,
     exclusive: bool = False,
 ) -> Multiplexer:
-    """Replay a directory from the latest snapshot before `until`.
+    """Replay a data directory up to `until`, starting from the latest snapshot before that point.
 
-    No snapshot holds the events for `explain`, so `with_events` starts from the earliest instead.
-    See `state_as_of` for `exclusive`.
+    Snapshots omit the events that `explain` shows, so `with_events` starts from the earliest point
+    that can be replayed instead. See `state_as_of` for `exclusive`.
     """
     members = earlier_members(options.load().node, directory, machines)
     index = _last_wanted(until, exclusive)
@@ -96,7 +96,7 @@ def state_as_of(
     *,
     exclusive: bool = False,
 ) -> Multiplexer:
-    """Apply the log up to the entry, or the time, `until`; None: all of it.
+    """Apply the log up to `until`, which is an index or a time, or to its end if that is None.
 
     A transaction is never split. If entry `until` is part of one, all of it is applied. With
     `exclusive`, the replay stops before `until`, and so none of that transaction is applied.
@@ -143,7 +143,11 @@ def state_as_of(
 
 
 def _unix_ms(state: Multiplexer, batch: Batch) -> int:
-    """Date the next batch. A new leader's first has the log time from before the outage."""
+    """Return the Unix time of the next batch, in milliseconds.
+
+    A new leader's first batch still has the log time from before the outage, so the wall-clock time
+    in its INITIALIZE entry is used if there is one.
+    """
     first = batch.groups[0]
     said = decode_initialize(first)[1] if first.kind == Kind.INITIALIZE else 0
     return said or state.journal.unix(batch.log_time)
@@ -154,7 +158,7 @@ def _when(state: Multiplexer) -> str:
 
 
 class PastClient(Client):
-    """Has no session: it answers reads from a state, and refuses all else."""
+    """A client without a session that serves reads from a replayed state, and rejects commands."""
 
     def __init__(self, past: Multiplexer) -> None:
         super().__init__()
@@ -162,7 +166,7 @@ class PastClient(Client):
 
     @property
     def state(self) -> ConnectionState:
-        """It is as good as connected."""
+        """Always CONNECTED, because the replayed state is in this process."""
         return ConnectionState.CONNECTED
 
     def read(self, call: Query) -> None:
@@ -180,16 +184,16 @@ class PastClient(Client):
         raise UsageError(f"{call.target!r}: replayed state is read-only and cannot be waited on")
 
     async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
-        """Answer what the state knows."""
+        """Serve `explain` from the replayed state. Other operations raise UsageError."""
         if operation != "explain":
             raise UsageError(f"{operation!r} requires a running cluster and cannot be replayed")
         (name,) = args
         return self._past.explain(str(name))
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
-        """Do nothing: all has its answer."""
+        """Set no timeout, because every call completes immediately."""
 
 
 def past_cluster(state: Multiplexer) -> Cluster:
-    """Return what takes the place of a cluster."""
+    """Return a read-only `Cluster` that serves `state`."""
     return Cluster([], None, client=PastClient(state))

@@ -14,11 +14,11 @@ from folkmoot.views.units import size
 
 T = TypeVar("T")
 SAY_S = 2.0
-"""Without a terminal, one line in so much time at most."""
+"""The minimum interval between progress lines when no bar is shown."""
 
 
 class ProgressLine:
-    """Told how much is done, it tells the user. With --json it tells nothing."""
+    """Shows one operation's progress as a bar or as periodic lines, unless `is_quiet` is set."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class ProgressLine:
             self._bar.start()
 
     def update(self, done: int) -> None:
-        """So much is done."""
+        """Report the total amount of work done so far."""
         if self._bar is not None:
             self._bar.update(self._task, completed=done)
         elif not self._is_quiet and self._clock() - self._said_at >= SAY_S:
@@ -53,7 +53,7 @@ class ProgressLine:
             print(f"{self._what}: {self._amount(done)}{of}", file=self._file, flush=True)
 
     def finish(self, steps: Generator[int, None, T]) -> T:
-        """Take all steps of what yields how much is done; return its result."""
+        """Run a generator to its end, showing each amount that it yields. Return its result."""
         while True:
             try:
                 self.update(next(steps))
@@ -62,7 +62,7 @@ class ProgressLine:
                 return result
 
     def close(self) -> None:
-        """It is over, whether done or not."""
+        """Remove the progress bar, whether or not the work is complete."""
         if self._bar is not None:
             self._bar.stop()
 
@@ -71,7 +71,7 @@ class ProgressLine:
 
 
 class Bars:
-    """One bar after another, for whatever a server says that takes long."""
+    """Shows a progress bar for each slow operation that a server reports, one at a time."""
 
     def __init__(self, file: IO[str] | None = None) -> None:
         self._file = file
@@ -79,7 +79,7 @@ class Bars:
         self._bar: ProgressLine | None = None
 
     def show(self, found: core.Progress | None) -> None:
-        """This takes long now, and is so far; None: nothing does."""
+        """Show the progress of the current operation, or remove the bar if `found` is None."""
         what = found.what if found is not None else ""
         if what != self._what:
             self.close()
@@ -91,7 +91,7 @@ class Bars:
         self._bar.update(found.done)
 
     def close(self) -> None:
-        """Nothing takes long any more."""
+        """Remove the current progress bar, if there is one."""
         if self._bar is not None:
             self._bar.close()
             self._bar = None

@@ -24,19 +24,18 @@ if TYPE_CHECKING:
     from folkmoot.core.errors import Applied
 
 CLOSED_PIPE = 141  # 128 + SIGPIPE, which Windows lacks
-"""The exit code of a command whose reader has gone, as that of any other program."""
+"""The conventional exit code of a program whose output pipe was closed by its reader."""
 
 
 def wants_json(words: Sequence[str]) -> bool:
-    """Whether --json is on the command line: it may be wrong in a way that keeps it from being
-    parsed, and is told in JSON all the same."""
+    """Return whether --json was given, even if the command line cannot be parsed."""
     return "--json" in (words[: words.index("--")] if "--" in words else words)
 
 
 def open_missing_streams() -> None:
-    """Give a process that was started without standard streams (`>&-`) silent ones.
+    """Open the null device for each standard stream that was closed at startup, as by `>&-`.
 
-    Python has None in their place, and the next file that is opened would become "standard output".
+    Python sets such a stream to None, and the next file to be opened would take its descriptor.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
@@ -57,7 +56,7 @@ def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied
         failure = _misuse(error) or exits.failure_of(error)
         traceback = _traceback(error) if debug or failure is None else ""
         failure = exits.after_change(failure or _bug(error), applied)
-        with contextlib.suppress(OSError):  # there is no terminal left to tell
+        with contextlib.suppress(OSError):  # standard error may be gone, as after a hangup
             if isinstance(error, NoCommand) and error.ctx is not None and not as_json:
                 print(error.ctx.get_help(), file=sys.stderr)
             else:
@@ -69,7 +68,7 @@ def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied
 
 
 def let_go(stream: TextIO) -> None:
-    """Write what is left; give up what cannot be written, or Python tries again as it ends."""
+    """Flush a stream. If that fails, discard its output, so that it cannot fail again at exit."""
     try:
         stream.flush()
     except OSError:
@@ -88,14 +87,14 @@ def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
         more = {"traceback": traceback} if traceback else {}
         print(to_json({"error": {**failure._asdict(), **more}}), file=sys.stderr)
         return
-    message = printable(failure.message, keep="\n\\")  # it may quote what others wrote
+    message = printable(failure.message, keep="\n\\")  # it may quote untrusted data
     print(f"{traceback}folkmoot: {message}", file=sys.stderr)
     if failure.hint:
         print(f"  {failure.hint}", file=sys.stderr)
 
 
 def _misuse(error: BaseException) -> Failure | None:
-    """What click says of a command line that it cannot read."""
+    """Convert a click error into a usage failure. Return None for any other error."""
     from folkmoot.cli.common.exits import ExitCode, Failure
 
     if not isinstance(error, click.ClickException):

@@ -19,7 +19,7 @@ class ReportingRetry(Retry):
         self._options = options
 
     async def after(self, error: BaseException) -> None:
-        """Print a notice and wait for the next attempt. Raises `error` if there is none."""
+        """Print a notice and wait for the next attempt. Raises `error` if it cannot be retried."""
         if self.covers(error):
             self._options.notice(f"{error}; waiting again")
         await super().after(error)

@@ -1,9 +1,8 @@
-"""The event loop of one command, and what ends it early.
+"""Runs one command in an event loop, and cancels it on a signal.
 
-Ctrl-C, SIGTERM and SIGHUP mean the same: the command is cancelled, so that its session is closed.
-What it held or waited for is free at once, and not when the session would have expired.
-
-`folkmoot server` has a loop of its own, and an end of its own.
+Ctrl-C, SIGTERM and SIGHUP all cancel the command, which closes its session. Its grants and waits
+are therefore released immediately, instead of when the session expires. `folkmoot server` has its
+own event loop and shutdown sequence.
 """
 
 from __future__ import annotations
@@ -22,21 +21,23 @@ from folkmoot.cli.common.signals import HANDLED, TO_STOP, handling, heeded, rece
 from folkmoot.system import shell
 
 TO_END = (signal.SIGTERM, signal.SIGINT)
-"""What ends a command that runs under a grant, too. The others it may use as it likes."""
+"""The signals after which a child process under a grant must exit. The other handled signals are
+only forwarded to it.
+"""
 READER_INTERVAL_S = 0.25
-"""How often a stream looks whether its reader is still there."""
+"""How often a streaming command checks whether its output still has a reader."""
 
 
 class Signals:
-    """Hands each signal that comes to us to the handler that is set now. Run as a task."""
+    """Passes each received signal to `deliver`, a replaceable handler. Start `run` as a task."""
 
     def __init__(self, first: Callable[[int], None]) -> None:
         self.deliver = first
         self.told_to_end = False
-        """Whether one of TO_END has come, whichever handler took it."""
+        """Whether a signal in `TO_END` has arrived, regardless of which handler received it."""
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Hand signals on until cancelled."""
+        """Pass signals to `deliver` until cancelled."""
         with receiving(HANDLED) as signals:
             task_status.started()
             async for number in signals:
@@ -45,9 +46,10 @@ class Signals:
 
 
 def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -> int:
-    """Run `main` to its end; return its exit code, or 128 + n where signal n ended it.
+    """Run `main` and return its exit code, or 128 + n if signal n cancelled it.
 
-    A stream also ends when the reader of its output has gone: the next event may be hours away.
+    With `is_stream`, the command also ends as soon as its output has no reader. Otherwise it would
+    only notice at the next write, which may be hours away.
     """
 
     async def until_stopped() -> int:
@@ -58,7 +60,7 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
             tasks.cancel_scope.cancel()
 
         def heed_while_writing(number: int) -> None:
-            """The loop, which would take the signal, does not turn while a write waits."""
+            """Let a signal end the command even while a blocked write stalls the event loop."""
             wake_loop = signal.getsignal(number)
 
             def handle(number: int, frame: FrameType | None) -> None:
@@ -88,10 +90,11 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
 
 
 async def cancel_on_signal(main: Callable[..., Awaitable[int]], *args: object) -> int:
-    """Await `main(*args)`. Until it installs its own handlers, signal n cancels it: 128 + n.
+    """Await `main(*args)`. If signal n arrives first, cancel `main` and return 128 + n.
 
-    The default handlers raise in whichever task is running, which breaks its task group. A second
-    signal still does so, in case a step blocks. For asyncio only.
+    This applies until `main` installs its own handlers. The default handlers raise in whichever
+    task is running, which breaks its task group. A second signal still raises that way, in case
+    `main` is in a blocking call. For asyncio only.
     """
     loop, received = asyncio.get_running_loop(), list[int]()
 
@@ -110,7 +113,7 @@ async def _wait_for_reader_to_go(stop: Callable[[int], None]) -> None:
     try:
         output = sys.stdout.fileno()
     except OSError:
-        return  # it is kept in memory, as in a test
+        return  # standard output is an in-memory stream, as in a test
     while not shell.has_lost_reader(output):  # noqa: ASYNC110
         await anyio.sleep(READER_INTERVAL_S)
     stop(signal.Signals["SIGPIPE"])

@@ -1,4 +1,4 @@
-"""Several questions to one server, on one connection and without a session."""
+"""Sends admin requests to one server, on one connection and without a session."""
 
 from __future__ import annotations
 
@@ -33,12 +33,15 @@ _NAME = "folkmoot command line"
 
 
 class Expected(NamedTuple):
-    """Who is to be at an address, which may lead elsewhere: to another cluster, or a balancer."""
+    """The identity that a server must have.
+
+    It is checked because an address may lead to another cluster, or to a load balancer.
+    """
 
     cluster_id: str = ""
-    """In hex; empty: any."""
+    """The cluster ID in hexadecimal. An empty string accepts any cluster."""
     node_id: int = 0
-    """0: any."""
+    """The member's ID. Zero accepts any member."""
 
 
 ANYONE = Expected()
@@ -49,10 +52,10 @@ class Dropped(ConnectionLost):
 
 
 class Conversation:
-    """Questions and their answers, in the order of the questions.
+    """A connection for admin requests, whose responses arrive in request order.
 
-    Each method raises ConnectionLost naming the address, RemoteProtocolError for what is no
-    folkmoot server, and what the server itself answered with.
+    Methods raise any error that the server sends. They raise ConnectionLost with the address if the
+    connection fails, and RemoteProtocolError if the peer is not a Folkmoot server.
     """
 
     def __init__(self, address: str, stream: ByteStream, timeout_s: float) -> None:
@@ -65,16 +68,16 @@ class Conversation:
         self._passed_over = {FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS}
 
     async def ask(self, operation: str, *arguments: object) -> Any:
-        """Ask one question; return its answer. None may be waiting."""
+        """Send one request and return its result. No earlier request may be outstanding."""
         await self.send(operation, *arguments)
         return await self.answer()
 
     async def send(self, operation: str, *arguments: object) -> None:
-        """Ask, and let the answer come later."""
+        """Send a request without waiting. Call `answer` to get its result."""
         await self._send(encode(FrameType.ADMIN, 1, operation, list(arguments)))
 
     async def answer(self, timeout_s: float | None = None) -> object:
-        """Return the next answer."""
+        """Wait for and return the result of the oldest outstanding request."""
         _, code, result = await self._next(FrameType.ADMIN_RESULT, timeout_s or self._timeout_s)
         if code is not None:
             raise from_wire(code, str(result))
@@ -91,7 +94,7 @@ class Conversation:
         return int(index)
 
     async def greet(self, who: Expected) -> None:
-        """Say who we are. Where a certain member is expected, wait until it has said who it is."""
+        """Send HELLO. If `who` names a member, wait for WELCOME and verify the server's node ID."""
         token = ClientToken(_tls()).current()
         await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, token))
         if who.node_id:
@@ -147,7 +150,7 @@ class Conversation:
 
 
 def _tls() -> TlsConfig:
-    """Return the settings of the command that runs, or of the program that asks."""
+    """Return the current command's TLS settings, or the environment's if no command is running."""
     context = click.get_current_context(silent=True)
     options = None if context is None else context.find_object(Options)
     client = client_from_environment(os.environ) if options is None else options.load().client
@@ -185,8 +188,9 @@ async def _connect(address: str) -> ByteStream:
 async def conversation(
     address: str, *, timeout_s: float, who: Expected = ANYONE
 ) -> AsyncIterator[Conversation]:
-    """Connect to the one server at `address`. Raises OtherCluster or ConnectionLost for another
-    one than is expected.
+    """Connect to the server at `address`.
+
+    A server that does not match `who` causes OtherCluster or ConnectionLost.
     """
     try:
         with anyio.fail_after(timeout_s):

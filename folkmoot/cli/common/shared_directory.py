@@ -20,7 +20,7 @@ from folkmoot.system import endpoint, locks
 
 _T = TypeVar("_T")
 _REPEATS_MAX = 4
-"""Bounds the repeats of a request that itself ends each server, as by exhausting its memory."""
+"""Limits retries, in case the request itself crashes each server, as by exhausting its memory."""
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
     | {"import", "advance", "ids next", "create"}
@@ -114,7 +114,8 @@ async def describe_server(root: str, timeout_s: float) -> dict[str, object]:
         while layout.has_server() or _has_clients(layout):  # a client starts the next server
             if (server := await query(layout)) is not None and not server.stopping:
                 return {"pid": server.pid, "background": server.background}
-            if _key(root) in click.get_current_context().meta:  # this command is such a client
+            # This command may be the only client, so it must start the server itself.
+            if _key(root) in click.get_current_context().meta:
                 await keep_serving(root)
             await anyio.sleep(0.05)
         raise ConnectionLost(f"no process has shared://{root} open, so no server is running")

@@ -32,18 +32,20 @@ GRACE_S = 5.0
 
 class _Process:
     is_ours = False
-    """False if another program runs a command: that program gets its own handlers back."""
+    """Whether the CLI owns this process. If another program calls a command, this is False, and
+    that program's signal handlers are restored afterwards.
+    """
     was_signalled = False
 
 
 def heeded(signals: Sequence[signal.Signals]) -> list[signal.Signals]:
-    """Leave out those that the process was started to ignore, as `nohup` does with SIGHUP."""
+    """Return the signals that are not ignored. For example, `nohup` makes SIGHUP ignored."""
     return [one for one in signals if signal.getsignal(one) is not signal.SIG_IGN]
 
 
 @contextmanager
 def as_program() -> Iterator[None]:
-    """Run a command in the block. The process must exit after it."""
+    """Install the CLI's signal handlers around a command. The process must exit after the block."""
     _Process.is_ours = True
     for number in TO_STOP:
         if signal.getsignal(number) is signal.SIG_DFL:
@@ -117,6 +119,9 @@ def _interrupt_later(number: int, frame: object) -> None:
 
 
 def _ignore_all() -> None:
-    """Finalization resets every handler, but leaves ignored signals ignored."""
+    """Ignore signals during interpreter shutdown, so that they cannot change the exit code.
+
+    Finalization resets every handler to the default action, but leaves ignored signals ignored.
+    """
     for number in (*HANDLED, *available_signals("SIGALRM")):
         signal.signal(number, signal.SIG_IGN)

@@ -21,12 +21,14 @@ NOT_CLIENTS = frozenset(
 _OPTIONS_WITH_VALUE = ("--url", "--timeout", "--config")
 _SHARED = "shared://"
 _IMPORTED_OBJECTS = 150_000
-"""More than the imports create. Scanning them would free almost nothing."""
+"""The threshold for the first garbage collection. It exceeds the number of objects that imports
+create, because scanning those would free almost nothing.
+"""
 
 
 @contextmanager
 def accelerated(words: Sequence[str]) -> Iterator[None]:
-    """Run the command line `words` in the block. The process must exit after it."""
+    """Speed up the command line `words`, which the block runs. The process must then exit."""
     command, url = guess(words)
     with ExitStack() as stack:
         if command is not None and command not in NOT_CLIENTS:
@@ -68,7 +70,11 @@ def _postpone_first_collection() -> None:
 
 
 def _skip_final_collection() -> None:
-    """Python still clears the modules that outlive it, so their files are flushed and closed."""
+    """Exempt all current objects from the garbage collections at interpreter exit.
+
+    A reference cycle keeps the modules alive. Python clears the globals of surviving modules, so
+    their files are still flushed and closed.
+    """
     modules: list[object] = [*sys.modules.values()]
     modules.append(modules)
     gc.freeze()

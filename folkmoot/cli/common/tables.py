@@ -10,14 +10,14 @@ from rich.table import Table
 from rich.text import Text
 
 _WIDE = 10_000
-"""Characters: wider than any terminal, to ask how wide a table would like to be."""
+"""A width in characters beyond that of any terminal, used to measure a table's natural width."""
 
 
 class FittingTable:
-    """A table that leaves out whole columns where the terminal is too narrow for all.
+    """A table that drops expendable columns if the terminal is too narrow.
 
-    What then still does not fit is wrapped; no cell is ever cut short. It is laid out anew for each
-    drawing, so it follows a window whose size changes.
+    Cells that still do not fit are wrapped, never truncated. The layout is computed for each
+    rendering, so it adapts when the window is resized.
     """
 
     def __init__(
@@ -28,15 +28,18 @@ class FittingTable:
         right: Iterable[str] = (),
         expendable: Sequence[str] = (),
     ) -> None:
-        """`columns` maps each key of the rows to its heading; `right` are aligned to the right;
-        `expendable` are left out where they must be, the first ones first."""
+        """Create a table. `columns` maps each row key to its heading.
+
+        `right` names the right-aligned columns. `expendable` names the columns that may be dropped,
+        in the order in which to drop them.
+        """
         self._columns = columns
         self._rows = rows
         self._right = frozenset(right)
         self._expendable = expendable
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        """Draw it."""
+        """Render the table, dropping expendable columns until it fits or none are left."""
         keys = list(self._columns)
         for least in self._expendable:
             wanted = console.measure(self._table(keys), options=options.update(width=_WIDE))

@@ -10,7 +10,11 @@ from click.core import ParameterSource
 
 
 class Unused(NamedTuple):
-    """`options` do nothing together with `given`, or if all of `missing` are absent."""
+    """A rule for when `commands` ignore `options`.
+
+    The rule applies if the option `given` is on the command line. If `given` is empty, the rule
+    applies when none of the parameters in `missing` is.
+    """
 
     commands: tuple[str, ...]
     options: tuple[str, ...]

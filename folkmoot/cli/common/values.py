@@ -1,9 +1,9 @@
-"""Values of maps and topics as a user types them.
+"""Converts between command-line text and stored values.
 
-The codec record says how values are encoded, but not which types an application expects, and
-a value of another kind is one that programs cannot read. So what is there is looked at first: what
-is typed becomes the like of the value that it replaces, else of the others, and is refused where it
-cannot.
+A resource's codec record says how its values are encoded, but not which types the application
+expects. The application may fail to read a value of another type. Input is therefore converted to
+the type of the value that it replaces, or else to a type among the resource's other values. If that
+is impossible, the input is rejected.
 """
 
 from __future__ import annotations
@@ -30,34 +30,39 @@ Codec = Literal["msgpack", "json", "bytes"]
 Type = Literal["text", "int", "json", "bytes", "tagged"]
 """How to read VALUE, as given by --type or --tagged."""
 SAMPLES = 8
-"""So many values are looked at."""
+"""How many stored values are sampled to infer a resource's codec and value types."""
 JSON_DEPTH_MAX = 100
-"""Python reads deeper JSON than it can walk through to show it."""
+"""The nesting limit for JSON. Python can parse deeper values than our recursive output can format.
+"""
 _TOO_DEEP = f"the value is nested too deeply: the limit for JSON is {JSON_DEPTH_MAX} levels"
 
 
 @attrs.frozen
 class TypedValues:
-    """Values of one collection, written like those that are there already."""
+    """Encodes and decodes one resource's values, matching the codec and types already in use."""
 
     where: str
-    """Whose they are, for messages: "map 'users'"."""
+    """A description of the resource for messages, such as "map 'users'"."""
     codec: Codec = "msgpack"
     """As in `cluster.map(name, codec=...)`."""
     known: tuple[object, ...] = ()
-    """Some that are there."""
+    """A sample of the resource's stored values, decoded."""
     key: str = ""
-    """Under which the value stands that is replaced."""
+    """The key whose value is being replaced."""
     replaced: tuple[object, ...] = ()
-    """That value, where there is one that says of which kind it is: it decides, not the others."""
+    """The value being replaced, whose type takes precedence over those in `known`. The tuple is
+    empty if that value is absent, null or not decoded.
+    """
     is_certain: bool = False
     """Whether the codec was given or recorded, so that no other is tried."""
 
     @classmethod
     def like(cls, where: str, samples: Iterable[bytes], said: Codec | None = None) -> TypedValues:
-        """Find out from some of them. A few that were written differently do not count.
+        """Create a converter from sample values, ignoring those that its codec cannot decode.
 
-        It is a guess, unless the codec is `said`: 5 in JSON is the same byte as 53 in msgpack.
+        Unless `said` names the codec, this picks the one that decodes the most samples, or "bytes"
+        if that is under half of them. It is only a guess: 5 in JSON is the same byte as 53 in
+        msgpack.
         """
         found = list(samples)
         if said == "bytes":
@@ -68,7 +73,7 @@ class TypedValues:
         }
         if said:
             return cls(where, said, tuple(read[said]))
-        codec = max(read, key=lambda one: len(read[one]))  # the first of those that read as many
+        codec = max(read, key=lambda one: len(read[one]))  # msgpack wins a tie
         if found and 2 * len(read[codec]) < len(found):
             return cls(where, "bytes", tuple(found))
         return cls(where, codec, tuple(read[codec]))
@@ -77,23 +82,27 @@ class TypedValues:
     def of(
         cls, where: str, recorded: str | None, samples: Iterable[bytes], explicit: str | None = None
     ) -> TypedValues:
-        """Use the explicit codec, else the recorded one. Raises as `choose_codec` does."""
+        """Create a converter with the explicit codec, else the recorded or inferred one.
+
+        Raises the same errors as `choose_codec`.
+        """
         found = list(samples)
         codec = choose_codec(where, recorded, explicit=explicit, samples=found)
         like = cls.like(where, found, codec.name)
         return attrs.evolve(like, is_certain=bool(explicit or recorded))
 
     def instead_of(self, key: str, data: bytes | None) -> TypedValues:
-        """Return these for what shall stand under `key`, in place of `data`."""
+        """Return a converter for input that will replace `data`, the stored value of `key`."""
         present = _NONE if data is None or self.codec == "bytes" else _SAMPLERS[self.codec](data)
         if present is _NONE:
             return self
-        if present is None:  # a kind of its own, and a gap where there are others
+        # Null may be a placeholder, so allow both null and the types of the other values.
+        if present is None:
             return attrs.evolve(self, known=(None, *self.known))
         return attrs.evolve(self, key=key, replaced=(present,))
 
     def read(self, data: bytes | None) -> object:
-        """Return a value as it is to be shown: its bytes, where it is nothing that we know."""
+        """Decode a stored value for display. If it cannot be decoded, return its bytes."""
         if data is None or self.codec == "bytes":
             return data
         for codec in (self.codec,) if self.is_certain else (self.codec, *_DECODERS):
@@ -102,7 +111,7 @@ class TypedValues:
         return data
 
     def decode(self, data: bytes) -> object:
-        """Return a value as it is to be acted on: by this codec alone. Raises ValueError."""
+        """Decode a stored value strictly, without trying other codecs. Raises ValueError."""
         value = data if self.codec == "bytes" else _DECODERS[self.codec](data)
         if value is _NONE:
             raise ValueError(
@@ -129,7 +138,7 @@ class TypedValues:
         return "bytes" if self.codec == "bytes" else StoredCodec(self.where, self.codec).raw
 
     def output_doubt(self, data: bytes) -> str:
-        """Return why `read` shows this value like a different one, or ""."""
+        """Return a warning if the default output form of this value is ambiguous, or ""."""
         value = _NONE if self.codec == "bytes" else _DECODERS[self.codec](data)
         if value is None:
             return "null is printed like an empty string"
@@ -141,9 +150,9 @@ class TypedValues:
         return ""
 
     def parse(self, data: bytes, type: Type | None) -> object:
-        """Return what is meant by VALUE: what `type` says, or the like of what is there.
+        """Parse the VALUE argument as `type` or, by default, as the type of the stored values.
 
-        Raises UsageError saying what would do.
+        Raises UsageError, with the accepted forms, if the input does not fit.
         """
         if self.codec == "bytes" and type in (None, "text", "bytes"):
             return data
@@ -167,10 +176,11 @@ class TypedValues:
         return self._refuse(data, kinds)
 
     def doubt(self, data: bytes, value: object) -> str:
-        """Say what else VALUE may have been meant to be; "" where what is there leaves no doubt.
+        """Return a warning if input that was parsed as a string looks like another type, or "".
 
-        A text that reads like a number is one where there are others like it. But "false" is not:
-        for a program that text is true.
+        There is no warning if stored strings look like that type too, except for booleans, because
+        a program treats the string "false" as true. Nor is there one if the input replaces a value
+        that is not such a string.
         """
         likely = _reads_like(data)
         if not isinstance(value, str) or likely == "strings":
@@ -183,12 +193,12 @@ class TypedValues:
         return f"stored as a string: with --type json it is {_KINDS[likely].one}"
 
     def _with_bytes(self, value: object) -> object:
-        """Undo what the output does to bytes. JSON itself has none."""
+        """Convert the tags for bytes and floats back to values. Only msgpack can store those."""
         return _with_bytes(value) if self.codec == "msgpack" else value
 
     def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
-        """Return the value as it is where it is of one of these kinds; else _NONE."""
-        truth = data.strip().lower()  # as Python writes it, too, and `echo`
+        """Return the input as one of `kinds`, or `_NONE` if it fits none of them."""
+        truth = data.strip().lower()  # also accept Python's `True`, and the newline from `echo`
         if "true or false" in kinds and truth in (b"true", b"false"):
             return truth == b"true"
         kind = "" if value is _NONE else _kind(value)
@@ -199,7 +209,7 @@ class TypedValues:
         return value if is_like else _NONE
 
     def _fields(self) -> set[object]:
-        """The fields that all known objects have: those of a typed map's class."""
+        """Return the fields common to all sampled objects, which a typed map's class may need."""
         there = (*self.known, *self.replaced)
         objects = [value.keys() for value in there if isinstance(value, Mapping)]
         return set.intersection(*map(set, objects)) if objects else set()
@@ -259,7 +269,10 @@ def _from_json(data: bytes) -> object:
 
 
 def _json_sample(data: bytes) -> object:
-    """Return the value, or an empty one of its kind where it is too deep: it is JSON even so."""
+    """Decode a JSON sample, or return `_NONE` if it is invalid.
+
+    A value that is nested too deeply becomes an empty list or dict, so it still counts as JSON.
+    """
     value = _from_json(data)
     if value is _NONE and _is_deep_json(data):
         return {} if data.lstrip().startswith(b"{") else []
@@ -315,7 +328,7 @@ def _with_bytes(value: object) -> object:
 
 
 def _untagged(value: dict[Any, Any]) -> object:
-    """Return what a tag of the default form stands for, or else the object itself."""
+    """Decode a {"base64": ...} or {"$float": ...} tag. Return any other object unchanged."""
     if len(value) == 1 and value.get("$float") in ("nan", "inf", "-inf"):
         return float(value["$float"])
     if value.keys() == {"base64"} and isinstance(value["base64"], str):
@@ -345,7 +358,7 @@ def tag_doubt(value: object) -> str:
 
 
 def _form_doubt(typed: bytes, value: object) -> str:
-    """Return a warning if the two JSON forms read this input differently, or ""."""
+    """Return a warning if this input would be read differently with --tagged, or ""."""
     if isinstance(value, str) or value == typed:
         return ""
     if doubt := tag_doubt(value):
@@ -366,7 +379,7 @@ def _tagged(data: bytes) -> object:
 
 
 class ValueKind(NamedTuple):
-    """A kind of value: its name, and how one is typed."""
+    """A kind of value: its Python types, its singular name, and a hint on how to enter it."""
 
     types: tuple[type, ...]
     one: str
@@ -395,7 +408,7 @@ def kind_name(value: object) -> str:
 
 
 def _reads_like(data: bytes) -> str:
-    """Of which kind this is, read as JSON; a text where it is none."""
+    """Return the kind of value that `data` is in JSON, or "strings" if it is not valid JSON."""
     value = _json_sample(data)
     return "strings" if value is _NONE else _kind(value).removeprefix("whole ")
 

@@ -71,11 +71,11 @@ class WriteFlags:
 
 
 class Adapter(ABC):
-    """One data resource. Operations that its type lacks raise an error that lists the others."""
+    """Access to one data resource. An unsupported operation raises an error with a usage hint."""
 
     type_name: ClassVar[str]
     usage: ClassVar[str]
-    """The commands to suggest."""
+    """The commands to suggest when the user tries one that this type does not support."""
     fields: ClassVar[tuple[str, ...]] = ("key", "value")
     """The required fields of an exported entry."""
     optional_fields: ClassVar[tuple[str, ...]] = ()
@@ -106,7 +106,7 @@ class Adapter(ABC):
     # Values
 
     async def values(self, explicit: str | None, seen: Iterable[bytes] = ()) -> TypedValues:
-        """Return the codec and types in use. `seen` stands in if the resource is now empty."""
+        """Return a converter for the resource's values, sampling `seen` if none are stored."""
         if self.fixed_codec and explicit not in (None, self.fixed_codec):
             raise UsageError(f"--codec {explicit} does not apply to {self}: omit it")
         samples, codec = await self.samples(SAMPLES) or seen, self.fixed_codec or explicit
@@ -115,7 +115,7 @@ class Adapter(ABC):
         )
 
     async def values_for_write(self, explicit: str | None) -> TypedValues:
-        """Like `values`, but reject a codec that contradicts the record."""
+        """Like `values`, but reject an explicit codec that differs from the recorded one."""
         values = await self.values(explicit)
         await check_write_codec(self.cluster, self.name, explicit, self.timeout_s)
         return values

@@ -109,7 +109,11 @@ def get(
 def _equal_to(
     typed: bytes | None, target: Adapter, key: str, codec: Codec | None, type_: Type | None = None
 ) -> Accepts:
-    """Return a test for stored values, which reads `typed` as `set` would to replace them."""
+    """Return a predicate that compares a stored value with the user's input, `typed`.
+
+    The input is parsed as if `set` were replacing that value. If `typed` is None, any value
+    matches.
+    """
     from folkmoot.primitives.values.json_form import plain_values
 
     async def accepts(data: bytes) -> bool:
@@ -129,7 +133,7 @@ def _equal_to(
 
 
 async def _absent(target: Adapter, key: str) -> Absent:
-    """Return the error for a missing key. The resource's name may be the one mistyped."""
+    """Return the error for a missing key, which also says if the whole resource is missing."""
     if await look_up(target.cluster, target.name, target.timeout_s) is None:
         return Absent(f"{target.missing(key)}: there is no such {target.type_name}")
     return Absent(target.missing(key))

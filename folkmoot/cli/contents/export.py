@@ -115,7 +115,11 @@ class Export:
 
 
 async def _encoding(source: Adapter) -> CodecName:
-    """Any choice is lossless. Ambiguous values stay bytes, so that nobody edits a wrong guess."""
+    """Choose the codec that converts the resource's stored values for the export file.
+
+    Any choice is lossless. If the codec is ambiguous, the values are exported as bytes, so that
+    nobody edits a wrongly decoded value.
+    """
     try:
         return (await source.values(None)).codec
     except AmbiguousCodec:

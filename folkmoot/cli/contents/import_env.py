@@ -11,7 +11,9 @@ from dotenv.parser import Binding, parse_stream
 from folkmoot.cli.contents.import_source import LineError, Member, Notify, check_size
 
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.-]+)\}|\$\{")
-"""Captures no name for defaults and escapes, on which the dialects of .env disagree."""
+"""Matches `${NAME}` and captures the name. Any other `${`, such as an escaped one or one with a
+default, matches without a name and is rejected, because .env dialects disagree about those.
+"""
 _BARE_REFERENCE = re.compile(r"\$[$A-Za-z_]")
 _OPENING_QUOTE = re.compile(r"""\s*+[^\n=#]*+=[ \t]*+(['"])""")
 _INVALID = "expected KEY=VALUE, with any quotes closed"
@@ -46,7 +48,10 @@ def _unresolved(line: int, key: str, name: str | None) -> LineError:
 
 
 def _statements(text: str) -> Iterator[Binding]:
-    """Guard dotenv's parser, which needs 150 bytes for each character after an opening quote."""
+    """Yield dotenv's parsed statements, rejecting an unclosed quote before the parser reaches it.
+
+    The parser needs 150 bytes of memory for each character after an opening quote.
+    """
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     statements, position = parse_stream(io.StringIO(text)), 0
     while True:

@@ -23,7 +23,7 @@ _ATTEMPTS_MAX = 3
 
 
 class Replacement:
-    """The replacement of one resource. Keys that sessions own stay, as an export omits them."""
+    """Replaces one resource's entries. Session-owned keys are not deleted, as exports omit them."""
 
     def __init__(self, target: StoredAsMap, spool: Spool, section: int) -> None:
         self._target, self._spool, self._section = target, spool, section
@@ -65,7 +65,8 @@ class Replacement:
         by_expiry: dict[tuple[float | None, float | None], dict[str, bytes]] = {}
         for entry in entries:
             by_expiry.setdefault((entry.ttl, entry.expires_at), {})[entry.key] = entry.data
-        # Only `cut` cannot orphan a node's new child, and it must be alone in its transaction.
+        # Tree nodes must be deleted with `cut`, since other commands could orphan a child that was
+        # just added. `cut` cannot share a transaction with other commands.
         if len(by_expiry) >= TOGETHER_MAX or (surplus and isinstance(self._target, TreeAdapter)):
             return False
         async with self._target.cluster.transaction(timeout=self._target.timeout_s) as transaction:

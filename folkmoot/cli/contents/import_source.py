@@ -19,12 +19,14 @@ CHUNK_BYTES = 1 << 16
 SIZE_MAX = 64 << 20
 """The limit for a JSON value, a run of whitespace, or a whole file in another format."""
 _LARGE_SHARE = 16
-"""A JSON value beyond this fraction of the limit is measured before it is parsed."""
+"""A JSON value larger than `SIZE_MAX // _LARGE_SHARE` has its size checked before it is parsed."""
 _DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\1\1\xff\xff")
 _NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MAX = 16
-"""A JSON token that is cut by the end of the buffer fails within this distance from it."""
+"""If the end of the buffer splits a JSON token, the parse error is at most this many characters
+before that end.
+"""
 _TRAILING_COMMA = "invalid JSON: remove the comma after the last item"
 _COMMENT = "invalid JSON: remove the comment"
 _OTHER_COMPRESSION = {
@@ -237,7 +239,10 @@ def _has_end(text: str, start: int) -> bool:
 
 
 def _has_trailing_comma(text: str, position: int) -> bool:
-    """Python reports the position of the bracket, or since 3.13 that of the comma."""
+    """Return whether a trailing comma caused the JSON error at `position`.
+
+    Python reports the position of the closing bracket or, since 3.13, that of the comma.
+    """
     before, after = text[:position].rstrip()[-1:], text[position:]
     return bool(re.match(r",\s*[]}]", after) or (before == "," and after[:1] in ("]", "}")))
 

@@ -63,7 +63,7 @@ async def check_types(
 
 
 def _kind(value: object) -> str:
-    """Return the name of a value's type. A setting may change from 1 to 0.5 and back."""
+    """Name a value's type. Integers count as floats, as a setting may change from 1 to 0.5."""
     return kind_name(0.0 if type(value) is int else value)
 
 

@@ -71,7 +71,8 @@ def _top_level_pairs(loader: Any) -> Iterator[tuple[yaml.Node, yaml.Node]]:
         while not isinstance(loader.get_event(), yaml.DocumentEndEvent):
             if isinstance(root, yaml.CollectionStartEvent) and not is_mapping:
                 raise _error(root, _NOT_A_MAPPING)
-    for root, is_mapping in roots:  # a syntax error after a scalar is the more useful one
+    # Checked last, because a syntax error after a top-level scalar is more useful to report.
+    for root, is_mapping in roots:
         if not is_mapping:
             raise _error(root, _NOT_A_MAPPING)
 
@@ -170,7 +171,7 @@ class _Converter:
 
 
 def _scalar(node: yaml.ScalarNode, tag: str) -> object:
-    """Raises KeyError for a tag that is unknown or does not fit the text."""
+    """Convert a scalar node. Raises KeyError if its tag is unknown or does not fit the text."""
     if tag == "str":
         return node.value
     if tag == "binary":

@@ -266,7 +266,8 @@ async def _check_target(
     is_opaque = section.codec is None and section.encoding == "bytes"
     if first is None or is_opaque or not ((stored := await target.samples(1)) or info.codec):
         return
-    # Without a record, trust --codec, and recognize what an interrupted import has written.
+    # If the resource records no codec, skip this check when --codec was given, or when the first
+    # stored value equals the file's, as it does after an interrupted import.
     if info.codec or not (section.is_codec_explicit or stored == [first.data]):
         try:
             require("codec", (await target.values(None)).codec, section.encoding)

@@ -1,4 +1,4 @@
-"""`locks`: who holds what, who waits for it, and who waits for whom."""
+"""`locks`: list holders and waiters, or draw the wait-for graph."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster, ResourceInfo
 
 DEPTH_MAX = 100
-"""So many locks are drawn below one another; what is deeper begins anew at the margin."""
+"""The deepest nesting of locks in the drawn graph. A deeper lock starts a new tree."""
 QUEUES_NAMED = 5
 AT_ONCE = 100
-"""So many are asked for at a time."""
+"""The maximum number of concurrent `describe` queries."""
 
 
 @attrs.frozen
 class Task:
-    """A task that holds something while it waits. All by name."""
+    """A client task that holds resources while it waits. `waits` and `holds` are resource names."""
 
     session: int
     client: str
@@ -97,8 +97,9 @@ def _row(lock: Lock, *, for_people: bool) -> dict[str, object]:
 
 
 def draw(locks: Sequence[Lock], tasks: Sequence[Task]) -> Iterator[str]:
-    """Draw who waits for whom, as trees: below each lock who waits for it, and below him the locks
-    that he holds meanwhile, if somebody waits for these.
+    """Yield the lines of the wait-for graph, drawn as trees.
+
+    A lock's children are its waiters. A waiter's children are the contended locks that it holds.
     """
     waited_for = {one.name: one for one in locks if one.waiting}
     below = {name for task in tasks for name in task.holds if waited_for.keys() & task.waits}
@@ -107,13 +108,13 @@ def draw(locks: Sequence[Lock], tasks: Sequence[Task]) -> Iterator[str]:
     for name in [
         *(one for one in waited_for if one not in below),
         *waited_for,
-    ]:  # the last: of a circle, if there is one
+    ]:  # the second pass draws locks that no root reached, such as those in a cycle
         if name not in drawn:
             yield from _lines(*_branch(waited_for[name], waited_for, tasks, drawn))
 
 
 Branch = tuple[str, "list[Branch]"]
-"""A line, and what hangs on it."""
+"""A node of the drawn tree: its text and its children."""
 
 
 def _branch(
@@ -123,7 +124,8 @@ def _branch(
     waiters: list[Branch] = []
     for waiter in lock.waiters:
         mine = (one for one in tasks if one.session == waiter.session and lock.name in one.waits)
-        task = next(mine, None)  # a client's tasks wait in the order in which they said so
+        # A session's tasks are listed in the same order as its waiters, so take the first match.
+        task = next(mine, None)
         if task is not None:
             tasks.remove(task)
         held = [
@@ -149,7 +151,7 @@ def _lines(text: str, branches: Sequence[Branch]) -> Iterator[str]:
 
 
 async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[Lock]:
-    """Ask about everything of that kind that somebody holds, or waits for."""
+    """Describe the lock-like resources under `prefix` that have a holder or a waiter."""
     answers = await _describe_open(cluster, prefix, KINDS, timeout_s)
     found = (lock_of(info.name, info.type_name, answer) for info, answer in answers)
     return [lock for lock in found if lock.holders or lock.waiting]
@@ -195,7 +197,7 @@ async def _describe_open(
 
 
 async def gather_tasks(cluster: Cluster, timeout_s: float) -> list[Task]:
-    """Ask which tasks hold something while they wait."""
+    """Fetch the client tasks that hold one resource while they wait for another."""
     from folkmoot.core.state.resources.directory import Directory
 
     rows, _ = await cluster.client.directory.query(Directory.blocked_tasks, timeout=timeout_s)

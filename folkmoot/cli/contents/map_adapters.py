@@ -45,7 +45,7 @@ EXPIRY = ("ttl", "expires_at")
 
 
 class StoredAsMap(Adapter):
-    """The operations that all these types share. Add new ones to `MapAdapter` instead."""
+    """Operations shared by all types that are stored as maps. Add new ones to `MapAdapter`."""
 
     optional_fields: ClassVar[tuple[str, ...]] = EXPIRY
 
@@ -188,7 +188,7 @@ class _Comparable(StoredAsMap):
     """A type whose keys each hold one independent value."""
 
     async def wait_for(self, key: str, accepts: Accepts, wait_s: float) -> Found | None:
-        """Include the version and TTL, unless the value has changed again."""
+        """Wait for an acceptable value. Include its version and TTL, unless it changed again."""
         await self.get(key, bytes)  # validates the key
         try:
             data = await wait_for_key(self.resource, key, accepts, wait_s, "")
@@ -199,7 +199,7 @@ class _Comparable(StoredAsMap):
         return found if found and found.value == data else Found(data)
 
     async def delete_if(self, key: str, accepts: Accepts, flags: WriteFlags) -> int:
-        """Compare here, and have the servers check that the bytes are unchanged."""
+        """Delete a key if its value is acceptable. The server checks that it has not changed."""
         given = flags.only(self, "if_version")
         while (data := await self.replaced(key)) is not None:
             if not await accepts(data):
@@ -230,7 +230,7 @@ class MapAdapter(_Comparable):
                 yield item
 
     async def delete_many(self, keys: list[str]) -> tuple[int, int]:
-        """Skip the keys that are absent."""
+        """Delete keys atomically, skipping absent ones. Return the revision and the count."""
         proxy = self._map
         count = await proxy.delete_many(keys, timeout=self.timeout_s)
         return proxy.revision, count
@@ -298,7 +298,7 @@ class ValueAdapter(_Comparable):
     keys = Adapter.keys
 
     def missing(self, key: str) -> str:
-        """Name no key."""
+        """Return the message for an unset value, which has no key to mention."""
         return f"{self} is not set"
 
     def _no_key(self, key: str, command: str) -> str:
@@ -341,11 +341,11 @@ class MultiMapAdapter(StoredAsMap):
 
     @classmethod
     def label(cls, key: str) -> str:
-        """Drop the digest."""
+        """Return the user's key, without the digest of the value."""
         return key.partition("\0")[0]
 
     def collect(self, pairs: Iterable[tuple[str | int, object]]) -> object:
-        """Give each key a list."""
+        """Group the values into one list for each key."""
         found: dict[str | int, list[object]] = {}
         for key, value in pairs:
             found.setdefault(key, []).append(value)
@@ -381,7 +381,10 @@ class MultiMapAdapter(StoredAsMap):
         return await super().delete(await self._find_pair(key, data, codec), WriteFlags())
 
     async def _find_pair(self, key: str, data: bytes, codec: CodecName) -> str:
-        """Compare values, because a typed or custom codec may have produced another digest."""
+        """Return the stored key of a key-value pair, or a new stored key if the pair is absent.
+
+        This compares values, because a typed or custom codec may have produced a different digest.
+        """
         essence = plain_values(codec).essence
         wanted = essence(data)
         pairs = [one.key async for one in self.entries(key + "\0") if essence(one.data) == wanted]
@@ -445,7 +448,7 @@ class TreeAdapter(StoredAsMap):
         return found[0]
 
     async def exported(self) -> AsyncIterator[RawEntry]:
-        """Omit nodes whose parent was created after its page was read."""
+        """Yield the nodes, omitting any whose parent was created too late for this paged read."""
         ancestors = _Ancestors()
         async for entry in self.entries():
             if ancestors.accept(entry.key):
@@ -472,7 +475,7 @@ class TreeAdapter(StoredAsMap):
         return TreeMachine.grow, entry.key, entry.data, NOBODY
 
     async def _load_batch(self, batch: list[RawEntry]) -> None:
-        """Use commands that cannot leave an orphan, whatever other clients delete meanwhile."""
+        """Create or replace nodes, leaving no orphan even if another client deletes a parent."""
         send = self.resource.send
         calls = [(one, send(TreeMachine.grow, one.key, one.data, NOBODY)) for one in batch]
         existing = [one for one, call in calls if await call.wait(self.timeout_s) is None]

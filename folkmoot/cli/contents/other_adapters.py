@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives.watching.watch import Watch
 
 INSERTED_MAX = 1000
-"""The values that one command can add to a list."""
+"""The maximum number of values that one command can add to a list."""
 
 
 class ListAdapter(Adapter):
@@ -118,7 +118,7 @@ class ListAdapter(Adapter):
 
     @classmethod
     def from_record(cls, record: Record, codec: CodecName, position: int) -> tuple[str, bytes]:
-        """Keep the order of the file."""
+        """Return an entry keyed by its position, so that the list keeps the order of the file."""
         return f"{position:010}", super().from_record(record, codec, position)[1]
 
     @classmethod
@@ -248,7 +248,11 @@ class IdGeneratorAdapter(_NumberAdapter):
     )
 
     async def exported(self) -> AsyncIterator[RawEntry]:
-        """Request zero IDs first: after a restore, that skips those issued since the backup."""
+        """Yield the last issued ID.
+
+        This first requests zero IDs. After a restore, that request makes the generator skip the IDs
+        that may have been issued since the backup.
+        """
         with suppress(PermissionDenied, StorageFull):
             await Counter(self.resource).add(0, timeout=self.timeout_s)
         async for entry in self.entries():
@@ -264,7 +268,7 @@ class IdGeneratorAdapter(_NumberAdapter):
         return last
 
     async def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
-        """Never move backwards."""
+        """Advance the generator to the imported ID, unless it is already past that ID."""
         for entry in entries:
             await self.advance(integer_in(entry.data))
             yield 1

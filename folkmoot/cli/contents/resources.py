@@ -1,4 +1,4 @@
-"""`ls`, `inspect`, `explain`, `unlock` and `resource delete`: the resources, and all about one."""
+"""Commands for resources of any type: `ls`, `inspect`, `explain`, `unlock` and `resource`."""
 
 from __future__ import annotations
 
@@ -322,14 +322,16 @@ def delete(
 
 
 async def tell_if_absent(cluster: Cluster, options: Options, kind: str, name: str) -> None:
-    """Say so if there is no resource of that name: it answers like an empty one, which ceases to
-    exist once it is not used; but the name may be mistyped."""
+    """Print a notice if the resource does not exist, in case its name was mistyped.
+
+    This is not an error: a missing resource reads as empty, and unused empty ones are removed.
+    """
     if await look_up(cluster, name, options.timeout) is None:
         options.notice(f"there is no {kind} {name!r}")
 
 
 async def look_up(cluster: Cluster, name: str, timeout_s: float) -> ResourceInfo | None:
-    """Find one resource, however many have names that begin like its own."""
+    """Return the resource with exactly this name, or None."""
     from folkmoot.api.cluster import ResourceInfo
     from folkmoot.core.state.resources.directory import Directory
 
@@ -338,7 +340,7 @@ async def look_up(cluster: Cluster, name: str, timeout_s: float) -> ResourceInfo
 
 
 async def describe(cluster: Cluster, info: ResourceInfo, timeout_s: float) -> Any:
-    """What the resource says of itself; None for a user's own type that says nothing."""
+    """Return the resource's description, or None if its machine has no `describe` query."""
     import attrs
 
     import folkmoot
@@ -359,20 +361,22 @@ async def describe(cluster: Cluster, info: ResourceInfo, timeout_s: float) -> An
 
 
 def for_people(data: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
-    """The same as `flat`, but short names, and how long ago it was in place of log times."""
+    """Like `flat`, but for a terminal: shorten the labels, and show log times as ages."""
     is_ours = _is_built_in(data["type"]) and isinstance(data["description"], Mapping)
     now = data["description"].get("time") if is_ours else None
     if is_ours and data["type"] == "queue":
-        # Labelled only here: programs and scripts rely on the positions.
+        # Name the fields only for the terminal, because programs and scripts read them by position.
         workers = [
             {"session": session, "client": client, "item": item}
             for session, client, item in data["description"]["delivered_to"]
         ]
         data = {**data, "description": {**data["description"], "delivered_to": workers}}
     for label, value in flat(data):
-        is_time = label.endswith(".since") and ".value." not in label  # a leader's has any keys
+        # An election leader's value is user data, which may have its own key "since".
+        is_time = label.endswith(".since") and ".value." not in label
         if now is not None and is_time and isinstance(value, float | int):
-            value = f"at least {duration(max(0.0, now - value))} ago"  # `now` may have passed
+            # "At least", because the resource's log time, `now`, may lag behind real time.
+            value = f"at least {duration(max(0.0, now - value))} ago"
         if now is None or label != "description.time":
             yield label.removeprefix("description."), value
 
@@ -390,7 +394,7 @@ def flat(data: object, label: str = "") -> Iterator[tuple[str, object]]:
 
 
 def _is_built_in(type_name: str) -> bool:
-    """Whether `Cluster` has a method of that name, whose proxy knows what the answers mean."""
+    """Return whether the type is a built-in primitive, and therefore has a known proxy class."""
     from folkmoot.primitives import BUILTIN_MACHINES
 
     return any(machine.type_name == type_name for machine in BUILTIN_MACHINES)

@@ -87,14 +87,14 @@ def pub(
 async def _values_of(
     cluster: Cluster, topic: Topic[bytes], options: Options, codec: str | None
 ) -> TypedValues:
-    """Look at the newest message, to learn how they are written."""
+    """Return a converter for a topic's messages, using the newest message as the sample."""
     import anyio
 
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.primitives.messaging.topic import Message
 
     samples = []
-    with suppress(PermissionDenied):  # it may have the right to publish only
+    with suppress(PermissionDenied):  # the client may only have permission to publish
         if newest := (await topic.describe(timeout=options.timeout)).newest:
             with anyio.move_on_after(options.timeout) as waiting:
                 async with topic.subscribe(since=newest - 1) as messages:
@@ -151,7 +151,8 @@ def sub(
             await tell_if_absent(cluster, options, "topic", topic)
         async with found.subscribe(since=since) as messages:
             async for message in messages:
-                if not values.known and isinstance(message, Message):  # it recorded the codec
+                # Choose the codec again, because the topic's first message records it.
+                if not values.known and isinstance(message, Message):
                     seen = [message.value]
                     values = await typed_values(cluster, "topic", topic, seen, explicit, None)
                 told += tell_message(options, message, reader(options, values))
@@ -165,7 +166,7 @@ def sub(
 def tell_message(
     options: Options, message: TopicItem[bytes], read: Callable[[bytes], object]
 ) -> bool:
-    """Print one message; say whether it was one, and no Resync."""
+    """Print a message or a resync marker. Return True for a message."""
     from folkmoot.primitives.messaging.topic import Message
 
     out, revision = options.out, message.revision

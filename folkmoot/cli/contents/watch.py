@@ -100,7 +100,7 @@ def _show_events(options: Options, revision: int, events: list[Event], read: _Re
         data = {"revision": revision, "event": name, "key": key, **shown, "old": read(old)}
         field = data.get("value", data["old"])
         if old is None and options.tagged:
-            del data["old"]  # null would be a value
+            del data["old"]  # null would look like a stored null value
         options.out.event(data, (revision, name, key, field))
 
 

@@ -1,12 +1,14 @@
-"""A command that runs only while a grant is held: a process group, ended with the grant.
+"""Runs a command in its own process group, and terminates it if the grant is lost.
 
-- It has ended when its group and all its descendants have (`descendants.py`). What it leaves behind
-  has some time, and is then ended.
-- It gets the terminal when it asks for it, and job control never stops us (`terminal.py`).
-- Signals that come to us are passed on to it. One that asks to end it has to obey in time: what it
-  is guarded by is not ours alone.
-- When the grant is lost, SIGTERM goes to all of them, and SIGKILL `grace_s` later.
-- On Linux it is killed by the kernel should we be killed: it never runs on unguarded.
+- The command is finished when its process group and all its descendants have exited
+  (`descendants.py`). Processes that it leaves behind are terminated after `stop_timeout_s`.
+- The command gets the terminal when it needs it, and job control never suspends the supervising
+  process (`terminal.py`).
+- Signals are forwarded to the command. After SIGTERM or SIGINT, it must exit within
+  `stop_timeout_s`, because other clients may be waiting for the grant.
+- If the grant is lost, all of its processes get SIGTERM, and SIGKILL `grace_s` later.
+- On Linux, the kernel kills the command's main process if the supervising process is killed, so
+  that it does not continue without the grant.
 """
 
 from __future__ import annotations
@@ -34,16 +36,16 @@ from folkmoot.cli.jobs.terminal import Terminal
 logger = logging.getLogger("folkmoot")
 
 LOOK_S = 0.05
-"""So often a command is looked at; more often while it is young."""
+"""The longest interval between polls of a child process. A new child is polled more often."""
 REAP_S = 1.0
-"""So often the orphans of a running command are reaped."""
+"""How often the orphaned descendants of a running command are reaped."""
 KILL_S = 1.0
-"""So long SIGKILL is repeated, for what was forked meanwhile."""
+"""How long SIGKILL is repeated, to catch processes that were forked in the meantime."""
 _PR_SET_PDEATHSIG = 1
 
 
 def find(command: Sequence[str]) -> None:
-    """Refuse what cannot be run, before anything is locked. Raises NotFound or NotExecutable."""
+    """Raise NotFound or NotExecutable if the program cannot run. Call this before taking a lock."""
     require_posix("running a command")
     if shutil.which(command[0]):
         return
@@ -64,11 +66,12 @@ async def run_guarded(
     stop_timeout_s: float,
     in_front: bool = True,
 ) -> int:
-    """Run `command` to its end; return its exit code, 128 + n if signal n ended it.
+    """Run `command` and return its exit code, or 128 + n if signal n killed it.
 
-    Cancelled, it first ends the command: SIGTERM to all of it, SIGKILL after `grace_s`. A signal
-    that asks us to end is passed on, and the command has `stop_timeout_s` to obey. So long it also
-    has once the command's own process has ended. `in_front`: see `Terminal.share_with`.
+    On cancellation, all of the command's processes get SIGTERM, and SIGKILL after `grace_s`.
+    SIGTERM and SIGINT are forwarded, after which the command has `stop_timeout_s` to exit.
+    Descendants get the same time once the main process has exited. See `Terminal.share_with` for
+    `in_front`.
     """
     before = signals.deliver
     with Terminal() as terminal, Descendants() as descendants:
@@ -83,7 +86,10 @@ async def run_guarded(
         def deliver(number: int) -> None:
             if number == signal.SIGTERM:
                 _signal_all(process, descendants, number)
-            else:  # as a terminal does: who has made a group passes it on, and twice may mean more
+            else:
+                # Signal only the command's group, as a terminal does. A process that created
+                # another group forwards the signal itself, and a duplicate could force an abrupt
+                # exit.
                 _signal_group(process, number)
             if number in TO_END:
                 end_at = anyio.current_time() + stop_timeout_s
@@ -116,14 +122,16 @@ def _start(command: Sequence[str], variables: Mapping[str, str]) -> subprocess.P
         list(command),
         env={**os.environ, **variables},
         process_group=0,
-        close_fds=False,  # it gets those that we were given, as `<(...)`; our own close on exec
+        # Let the child inherit descriptors from the shell, as for `<(...)`. Those that this process
+        # opened are closed on exec.
+        close_fds=False,
         preexec_fn=_die_with_parent() if on_linux else None,  # noqa: PLW1509 - see there
     )
 
 
 def _die_with_parent() -> Callable[[], object]:
-    # Between fork and exec only prctl is called: it is looked up before the fork, takes no lock and
-    # makes no object that other threads could have held.
+    # Only prctl runs between fork and exec. It is looked up before the fork, so the child needs no
+    # lock or object that another thread could have held.
     prctl = ctypes.CDLL(None, use_errno=False).prctl
     return lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL))
 
@@ -141,7 +149,8 @@ def _signal_group(process: subprocess.Popen[bytes], number: int) -> None:
 def _signal_all(process: subprocess.Popen[bytes], descendants: Descendants, number: int) -> None:
     for one in descendants.find_to_end(process.pid):
         if one.group != process.pid:
-            with contextlib.suppress(ProcessLookupError, PermissionError):  # `_end` tells of it
+            # `_kill` warns about any process that survives.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(one.pid, number)
     _signal_group(process, number)
 
@@ -149,7 +158,10 @@ def _signal_all(process: subprocess.Popen[bytes], descendants: Descendants, numb
 async def _wait(
     process: subprocess.Popen[bytes], descendants: Descendants, terminal: Terminal
 ) -> None:
-    """Wait for the command's own process. Not by `Popen.wait`, which does not tell of a stop."""
+    """Wait for the main process to exit, giving it the terminal if it stops for lack of one.
+
+    This polls `waitpid`, because `Popen.wait` does not report a stopped process.
+    """
     pause_s, wants_terminal = 0.001, False
     reap_at = anyio.current_time() + REAP_S
     while True:
@@ -173,8 +185,12 @@ async def _wait(
 
 
 async def _end(process: subprocess.Popen[bytes], descendants: Descendants, grace_s: float) -> None:
-    """SIGTERM (and SIGCONT, for a stopped one cannot obey), wait, SIGKILL: to all of them."""
-    kill_at = anyio.current_time() + grace_s  # first: finding processes is slow on a busy host
+    """Send SIGTERM to all of the command's processes, and SIGKILL after `grace_s`.
+
+    SIGCONT follows SIGTERM, because a stopped process cannot handle a signal.
+    """
+    # Set the deadline first, because finding the processes is slow on a busy host.
+    kill_at = anyio.current_time() + grace_s
     if _any_alive(process, descendants):
         _signal_all(process, descendants, signal.SIGTERM)
         _signal_all(process, descendants, signal.SIGCONT)
@@ -205,7 +221,7 @@ async def _all_end(
 
 
 def _any_alive(process: subprocess.Popen[bytes], descendants: Descendants) -> bool:
-    process.poll()  # it counts until it is reaped
+    process.poll()  # reap the main process, or its zombie would count as alive
     return bool(descendants.find(process.pid)) or _group_alive(process)
 
 

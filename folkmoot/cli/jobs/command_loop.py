@@ -59,7 +59,7 @@ class CommandLoop(JobLoop[bytes]):
             with suppress(TaskTimeout):
                 return await self.obtain(self._choices.wait_s)
         try:
-            return await self.obtain(0)  # raises Unavailable without an answer
+            return await self.obtain(0)  # raises Unavailable if the cluster does not respond
         except TaskTimeout:
             if self._choices.once:
                 raise
@@ -67,7 +67,7 @@ class CommandLoop(JobLoop[bytes]):
         return None
 
     async def perform(self, task: Task[bytes]) -> None:
-        """Run the command, and fail the job or put it back unless it succeeds."""
+        """Run the command for a job. A nonzero exit fails the job, or puts it back on shutdown."""
         self._has_run = True
         self.code = await self._run_command(task)
         if self.code and self._signals.told_to_end:
@@ -79,7 +79,11 @@ class CommandLoop(JobLoop[bytes]):
                 self._options.notice(f"item {task.id} failed with exit code {self.code}")
 
     async def recover(self, task: Task[bytes] | None, error: Exception) -> None:
-        """Continue after a lost job. With `--timeout`, only a lost session restarts the wait."""
+        """Handle an error so that the loop can continue, or raise it.
+
+        A lost job is only reported, except with `--once`. A failed wait for a job follows the retry
+        policy, but with `--timeout` it is retried only after a lost session or an unknown outcome.
+        """
         may_wait = self._choices.wait_s is None or is_retried(error, is_established=False)
         if isinstance(error, TaskLost) and not self._choices.once:
             self._options.notice(f"{error}; another worker gets it")
@@ -90,15 +94,17 @@ class CommandLoop(JobLoop[bytes]):
 
     async def _run_command(self, task: Task[bytes]) -> int:
         name, codec = self._choices.name, self._choices.codec
-        if codec is None:  # for each job, because a queue that runs empty can get another
+        # Look up the codec for each job, because it can change whenever the queue is empty.
+        if codec is None:
             codec = (await typed_values(self._cluster, "queue", name, (), None, None)).codec
         try:
             variables = _variables(task, codec, self._options.tagged)
             return await self._command({"FOLKMOOT_QUEUE": name, **variables})
-        except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
+        except (TooLong, ValueError) as error:
+            # ValueError means that the job's value cannot be decoded, or contains a NUL byte.
             self._options.notice(f"item {task.id} cannot be passed to the command: {error}")
             return ExitCode.NOT_EXECUTABLE
-        except NotExecutable:  # no fault of the job, and all others would fail alike
+        except NotExecutable:  # the job is not at fault, and every other job would fail too
             await task.put_back()
             raise
 

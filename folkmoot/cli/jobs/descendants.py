@@ -1,10 +1,10 @@
-"""All processes that a command has started, whichever group they are in (`child.py` drives this).
+"""Finds all processes that a command has started, in any process group, for `child.py`.
 
-`timeout`, a shell with job control and `folkmoot lock` itself make process groups of their own. On
-Linux the command's orphans become our children, so all of them are found below us in /proc. Other
-systems have neither: there nothing is found, and only the command's process group is known.
+`timeout`, a shell with job control and `folkmoot lock` itself create new process groups. On Linux,
+this process becomes a subreaper that adopts the command's orphans, so /proc shows them all as its
+descendants. On other systems nothing is found, and only the command's process group is tracked.
 
-A daemon is let go: an orphan in a session of its own, as `setsid -f` makes one.
+Daemons are not tracked. A daemon is an orphan in its own POSIX session, as created by `setsid -f`.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ class Process(NamedTuple):
 
 
 class Descendants:
-    """Those of one command: entered before it is started."""
+    """Tracks one command's descendants. Enter this context before starting the command."""
 
     def __init__(self) -> None:
         self._sessions = {os.getsid(0)}
-        """An orphan in one of these is no daemon."""
+        """The POSIX sessions whose orphans belong to the command, and do not count as daemons."""
         ours = _children()[os.getpid()]
         self._inherited = {one.pid for one in ours if one.session in self._sessions}
-        """Children that we had before, such as the `tee` of `2> >(tee log)`."""
+        """Child processes that predate the command, such as the `tee` in `2> >(tee log)`."""
 
     def __enter__(self) -> Self:
         _adopt_orphans(True)
@@ -46,9 +46,10 @@ class Descendants:
         _adopt_orphans(False)
 
     def find(self, command: int) -> list[Process]:
-        """Return them, and reap the orphans that have ended; the `command` is its parent's to reap.
+        """Return the process with the PID `command` and its descendants, and reap exited orphans.
 
-        Those that are reaped count this last time: they may have forked while /proc was read.
+        The caller must reap `command` itself. An orphan that this call reaps is still included,
+        because it may have forked while /proc was being read.
         """
         children = _children()
         found = []
@@ -60,12 +61,16 @@ class Descendants:
                     os.waitpid(one.pid, os.WNOHANG)
             if one.pid == command or one.session in self._sessions:
                 found.append(one)
-        for one in found:  # it grows meanwhile
+        for one in found:  # a breadth-first search: the list grows during the loop
             found += children.pop(one.pid, [])
         return found
 
     def find_to_end(self, command: int) -> list[Process]:
-        """Return them; none of these becomes a daemon when its parent is ended before it."""
+        """Like `find`, for processes that are about to be terminated.
+
+        Their POSIX sessions are remembered, so that a process whose parent exits first is not
+        mistaken for a daemon.
+        """
         found = self.find(command)
         self._sessions |= {one.session for one in found}
         return found
@@ -77,10 +82,13 @@ def _adopt_orphans(adopts: bool) -> None:
 
 
 def _children() -> defaultdict[int, list[Process]]:
-    """All processes, by their parents. Not every kernel has /proc/PID/task/TID/children."""
+    """Return all processes, grouped by parent PID. The result is empty except on Linux.
+
+    This scans /proc, because not every kernel has /proc/PID/task/TID/children.
+    """
     children = defaultdict[int, list[Process]](list)
     for entry in Path("/proc").glob("[0-9]*") if sys.platform == "linux" else ():
-        with suppress(OSError):  # it has ended meanwhile
+        with suppress(OSError):  # the process exited during the scan
             fields = (entry / "stat").read_bytes().rpartition(b")")[2].split()
             parent, group, session = map(int, fields[1:4])
             children[parent].append(Process(int(entry.name), group, session))

@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from folkmoot.primitives.grants.lease import Lease
 
 REQUEST_KEY = "command line"
-"""Makes a repeated command continue with the lease's permit or read lock, and not take another."""
+"""A fixed request key, so that a repeated command reuses the lease's permit or read lock instead of
+acquiring a second one.
+"""
 GRACE_SHARE_MAX = 0.4
 """The largest part of a lease's TTL that the grace may take."""
 _KILL_S, _KILL_SHARE_MAX = 0.5, 0.15
@@ -64,7 +66,10 @@ class LeasedJob:
     stop_timeout_s: float
 
     def run(self, variable: str, name: str, acquire: Acquire, connect_s: float | None) -> int:
-        """Acquire, and print the token or run the command with `name` in `variable`."""
+        """Acquire the grant, and run the command, or print the fencing token if there is none.
+
+        The command gets the resource's `name` in the environment variable `variable`.
+        """
         from folkmoot.cli.common import running
         from folkmoot.cli.common.blocked_output import STDERR, written_by_thread
         from folkmoot.cli.common.connect import connected
@@ -114,7 +119,7 @@ class LeasedJob:
         import anyio
 
         pause_s = min(_PAUSE_S, lease.ttl / 10)
-        with suppress(LeaseLost):  # the wait or the grant reports it
+        with suppress(LeaseLost):  # The pending acquisition or the held grant reports a lost lease.
             while True:
                 await anyio.sleep(max(pause_s, self._time_left_s(lease) / 2))
                 with suppress(Unavailable, OperationTimeout, OutcomeUnknown):
@@ -150,14 +155,16 @@ class LeasedJob:
         async def stop_before_deadline() -> None:
             nonlocal is_late
             while (left_s := self._time_left_s(lease)) > 0:  # noqa: ASYNC110 - renewals move it
-                await anyio.sleep(min(left_s, 1.0))  # timers do not count a host's sleep
+                # Wake up every second, because timers do not advance while the host is suspended.
+                await anyio.sleep(min(left_s, 1.0))
             is_late = True
             stop()
 
         variables = {**variables, "FOLKMOOT_TOKEN": str(grant.token)}
         grant.check()
         guard = TaskGuard(claim, stop)
-        guard.enter(running_task())  # a leader that is asked to yield first ends its command
+        # With the guard, an election leader that is asked to yield stops its command first.
+        guard.enter(running_task())
         try:
             if not is_late:
                 async with anyio.create_task_group() as tasks:
@@ -171,7 +178,7 @@ class LeasedJob:
                     )
                     tasks.cancel_scope.cancel()
             if not (grant.held or is_late):
-                await grant.body_ended(None)  # raises the loss
+                await grant.body_ended(None)  # raises the error for the lost grant
         finally:
             guard.leave()
         if code is None or is_late:

@@ -1,9 +1,8 @@
-"""`folkmoot lock NAME -- CMD`, and `semaphore` and `elect`: a command under a grant.
+"""`lock`, `semaphore` and `elect`: run a command while holding a grant.
 
-The command is ended before another session can have the grant, as far as a process that may be
-paused at any moment can know: the client's local deadline lies `grace` (and a margin for drifting
-clocks) before the moment at which the cluster may pass the grant on, so there is time for SIGTERM
-first.
+The command is terminated before another session can get the grant, unless this process is paused.
+The client's local deadline precedes the session's expiry in the cluster by the grace period plus a
+margin for clock drift. That leaves time for SIGTERM before SIGKILL.
 """
 
 from __future__ import annotations
@@ -26,11 +25,15 @@ if TYPE_CHECKING:
     from folkmoot.primitives.grants.lease import Lease
 
 DRIFT_MARGIN = 0.1
-"""Part of the session's timeout that is kept for clock drift and scheduling, besides the grace."""
+"""The fraction of the session timeout reserved for clock drift and scheduling delays, in addition
+to the grace period.
+"""
 GRACE_SHARE_MAX = 0.4
-"""The grace may take no more of the session's timeout than this."""
+"""The largest fraction of the session timeout that --grace may take."""
 CONNECT_S = 2.0
-"""So long a server may take to answer, even where --timeout is less: 0 asks whether it is free."""
+"""The minimum time allowed for connecting, even with a shorter --timeout. A timeout of 0 tests
+whether the resource is free, which still needs a connection.
+"""
 
 _seconds = SECONDS
 command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -286,7 +289,7 @@ def elect(
 
 
 Run = Callable[[dict[str, str]], Awaitable[int]]
-"""Runs the command, with these variables in its environment, to its end."""
+"""Runs the child command with these extra environment variables, and returns its exit code."""
 
 
 def _while_held(
@@ -295,7 +298,11 @@ def _while_held(
     variables: dict[str, str],
     hold: Callable[[Cluster], Guarded[Grant]],
 ) -> Callable[[Cluster, Run, Signals], Awaitable[int]]:
-    """Return what runs a command under what `hold` returns; lost while it waits, it waits again."""
+    """Return a function for `run_under` that runs the command under the grant from `hold`.
+
+    If the wait ends with a lost session or an unknown outcome, the function waits again, unless
+    `wait` sets a time limit.
+    """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
         from folkmoot.cli.common.retries import ReportingRetry
@@ -318,7 +325,7 @@ def _connect_s(wait_s: float | None) -> float | None:
 
 
 def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) -> ClientConfig:
-    """Make the local deadline lie so early that the grace still fits in before the cluster's.
+    """Return client settings whose local deadline leaves `grace_s` before the session can expire.
 
     Raises ConfigError when the grace is too large a part of the session's timeout.
     """
@@ -341,7 +348,7 @@ def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) 
 
 
 class Times(NamedTuple):
-    """The time limits of a command, in seconds: see the options."""
+    """The values of --session-timeout, --grace and --stop-timeout, in seconds."""
 
     session_timeout_s: float
     grace_s: float
@@ -349,7 +356,7 @@ class Times(NamedTuple):
 
 
 def grace_within(options: Options, times: Times, granted_s: float) -> float:
-    """Return the grace that fits into the session's timeout, which servers may have shortened."""
+    """Return the grace period, scaled down if the servers granted a shorter session timeout."""
     if granted_s >= round(times.session_timeout_s, 3):
         return times.grace_s
     grace_s = times.grace_s * granted_s / times.session_timeout_s
@@ -369,9 +376,10 @@ def run_under(
     *,
     in_front: bool = True,
 ) -> int:
-    """Connect, and have `guarded` run the command under what it obtains.
+    """Connect, and call `guarded`, which acquires a grant and runs the command under it.
 
-    Not `in_front`, the command has the terminal only once it asks for it: Ctrl-C is for us.
+    If `in_front` is false, the command gets the terminal only when it needs it. Until then, Ctrl-C
+    goes to this process.
     """
     from folkmoot.cli.common import running
     from folkmoot.cli.common.blocked_output import STDERR, written_by_thread
@@ -396,6 +404,6 @@ def run_under(
         async with connected(options, config, _connect_s(wait_s)) as cluster:
             return await guarded(cluster, run, signals)
 
-    # The loop ends the command when the grant is lost: it must never wait.
+    # The event loop terminates the command if the grant is lost, so it must never block on output.
     with written_by_thread(STDERR):
         return running.run(main)

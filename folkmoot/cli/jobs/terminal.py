@@ -1,9 +1,12 @@
-"""Job control, while a command runs in a process group of its own (`child.py` drives this).
+"""Terminal job control for a command that `child.py` runs in its own process group.
 
-We must not be stopped: the session would expire, and the command run on under another's lock. But
-the signals that stop go to our whole group, which is the shell's pipeline: when Ctrl-Z is typed,
-and when a neighbour (a pager) uses the terminal while the command has it. So none of them stops us,
-and the terminal goes to whichever of the two groups was last stopped for wanting it.
+The supervising process must never be suspended: its session would expire, and the command would
+keep running while another client holds the lock. Stop signals, however, go to the supervisor's
+whole process group, which is the shell's pipeline. They are sent on Ctrl-Z, and when another
+process in the pipeline, such as a pager, uses the terminal while the command owns it.
+
+The supervisor therefore ignores or handles those signals, and gives the terminal to whichever of
+the two groups was most recently stopped for trying to use it.
 """
 
 from __future__ import annotations
@@ -15,32 +18,34 @@ from contextlib import ExitStack, suppress
 from typing import Self
 
 AROUND = "_FOLKMOOT_PROCESS_GROUPS"
-"""In a command's environment: the groups of all `folkmoot` that it runs under. One that runs in
-there is never stopped either, so it cannot ask them for the terminal, and takes it.
+"""The environment variable that lists the process groups of all enclosing `folkmoot` supervisors.
+
+A child normally requests the terminal by being stopped. A nested supervisor is never stopped, so it
+takes the terminal from these groups directly.
 """
 
 
 class Terminal:
-    """The controlling terminal, if there is one: entered before the command is started."""
+    """The controlling terminal, if any. Enter this context before starting the command."""
 
     def __init__(self) -> None:
         self._descriptor = -1
         self._command = 0
-        """Its process group, once it runs."""
+        """The command's process group ID, or 0 until the command has started."""
         self._undo = ExitStack()
         self._ours = [*os.environ.get(AROUND, "").split(), str(os.getpgrp())]
 
     @property
     def variables(self) -> dict[str, str]:
-        """For the command's environment."""
+        """The variables to add to the command's environment."""
         return {AROUND: " ".join(self._ours)}
 
     def __enter__(self) -> Self:
         with suppress(OSError):
             self._descriptor = os.open("/dev/tty", os.O_RDWR | os.O_NONBLOCK)
             self._undo.callback(os.close, self._descriptor)
-        # The command inherits what is ignored, and not what is handled. It is to ignore Ctrl-Z as
-        # well: stopped, it would go on holding what it cannot work with.
+        # The command inherits ignored signals, but not handlers. It must ignore Ctrl-Z too, because
+        # a suspended command would hold the grant without making progress.
         for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             handler = signal.SIG_IGN if number == signal.SIGTSTP else self._take_back
             self._undo.callback(signal.signal, number, signal.signal(number, handler))
@@ -51,19 +56,24 @@ class Terminal:
         self._undo.close()
 
     def share_with(self, command: int, *, in_front: bool) -> None:
-        """The command runs. `in_front`: it need not ask for a terminal that no neighbour uses."""
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # or we could not write, nor take it back
+        """Register the process group of the command, which has just started.
+
+        With `in_front`, the command gets the terminal immediately, provided that standard input is
+        a terminal and neither output stream is a pipe.
+        """
+        # A background process must ignore SIGTTOU to write to the terminal or to take it back.
+        signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         self._command = command
         if in_front and os.isatty(0) and not _is_pipe(1) and not _is_pipe(2):
             self.give()
 
     @property
     def is_given(self) -> bool:
-        """Whether the command has it."""
+        """Whether the command's process group is in the terminal's foreground."""
         return self._owner() == self._command
 
     def give(self) -> bool:
-        """Give it to the command, and tell whether that has it: not from the background."""
+        """Move the command to the foreground. Return False if this job is in the background."""
         if not self.is_given and str(self._owner()) not in self._ours:
             return False
         self._pass_to(self._command)
@@ -76,7 +86,8 @@ class Terminal:
     def _pass_to(self, group: int) -> None:
         with suppress(OSError):
             os.tcsetpgrp(self._descriptor, group)
-            os.killpg(group, signal.SIGCONT)  # it may have been stopped for wanting it
+            # The group may have been stopped for using the terminal from the background.
+            os.killpg(group, signal.SIGCONT)
 
     def _owner(self) -> int | None:
         try:

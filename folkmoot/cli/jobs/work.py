@@ -1,4 +1,4 @@
-"""`queue`, `cron`, `group` and `latch`: work for many processes, from a shell."""
+"""The commands `queue`, `cron`, `group`, `registry` and `latch`."""
 
 from __future__ import annotations
 
@@ -115,13 +115,13 @@ async def _values_of(
     size: int | None = None,
     attempts: int | None = None,
 ) -> TypedValues:
-    """Look at the jobs that wait, to learn how they are written."""
+    """Return a converter for a queue's values, using the waiting jobs as samples."""
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.cli.common.values import SAMPLES
     from folkmoot.primitives.messaging.queue_machine import QueueMachine, Told
 
     there: list[Told] = []
-    with suppress(PermissionDenied):  # it may have the right to publish only
+    with suppress(PermissionDenied):  # the client may only have permission to publish
         items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
         # Unlike `next()`, this does not warn if large values shorten the sample.
         there, _ = await items._read(QueueMachine.next, SAMPLES, timeout=options.timeout)  # noqa: SLF001
@@ -190,7 +190,10 @@ def work(
 
 
 async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> None:
-    """Refuse to begin where jobs would be misread, as far as those that wait show it."""
+    """Raise UsageError if no codec is recorded and the waiting jobs do not look like msgpack.
+
+    The worker would otherwise decode them wrongly. A transient error skips the check.
+    """
     from folkmoot.core.session.retry import TRANSIENT_ERRORS
 
     with suppress(*TRANSIENT_ERRORS):
@@ -284,7 +287,7 @@ def dead(
 async def _change_each(
     options: Options, items: list[QueueItem[bytes]], change: Callable[..., Awaitable[int]]
 ) -> list[QueueItem[bytes]]:
-    """Retry or discard dead jobs; return those that were still dead when their turn came."""
+    """Retry or discard dead letters. Return those that no other client had changed first."""
     changed = []
     for item in items:
         if await change(item, timeout=options.timeout):
@@ -324,7 +327,8 @@ def _list(
     from folkmoot.cli.common.values import TypedValues
 
     async def use(cluster: Cluster) -> int:
-        info = await stored_info(cluster, name, options.timeout)  # before a discard empties it
+        # Read the codec first, because --discard may empty the queue, which is then removed.
+        info = await stored_info(cluster, name, options.timeout)
         found = await items_of(cluster.queue(name, codec="bytes"))
         where, samples = f"queue {name!r}", [one.value for one in found]
         try:
@@ -401,7 +405,7 @@ def cron(
             try:
                 if code := await run(told):
                     options.notice(f"it ended with exit code {code}")
-            finally:  # also where the grant is lost while the command winds up
+            finally:  # also if the grant is lost while the command is shutting down
                 if signals.told_to_end:
                     running.cancel()
 

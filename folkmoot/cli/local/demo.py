@@ -31,7 +31,7 @@ PROGRESS_INTERVAL_S = 2.0
 REDRAW_INTERVAL_S = 0.1
 FINISH_TIMEOUT_S = 10.0
 CAUGHT_UP_LAG = 50
-"""Entries: while clients write, a follower is always a few behind."""
+"""A follower that lags by fewer entries counts as caught up. Under load it always lags a little."""
 
 
 @click.command(cls=CliCommand)
@@ -71,7 +71,7 @@ async def show(out: Output, cluster: LocalCluster, pace: float) -> int:
 
 
 async def play(scene: Scene, cluster: LocalCluster, pace: float) -> None:
-    """The story, from start to the final check."""
+    """Start the servers and clients, kill and restart the leader, and verify the data."""
     import anyio
 
     from folkmoot.cli.local.demo_work import Crew, all_workloads
@@ -162,7 +162,7 @@ def _has_caught_up(scene: Scene, node_id: int) -> bool:
 
 
 async def _look(scene: Scene, cluster: LocalCluster) -> None:
-    """Keep the view of the members fresh, and tell of new leaders."""
+    """Keep refreshing the scene's view of the members, and announce each new leader."""
     import anyio
 
     from folkmoot.cli.common.members import look
@@ -180,7 +180,7 @@ async def _look(scene: Scene, cluster: LocalCluster) -> None:
 
 
 async def _check(scene: Scene, workloads: Sequence[Workload], cluster: Cluster) -> None:
-    """Compare all that was acknowledged with what is there."""
+    """Compare each workload's acknowledged operations with the cluster's final state."""
     scene.phase = "comparing acknowledged writes with the stored data"
     scene.say("clients stopped; checking")
     for workload in workloads:
@@ -209,7 +209,7 @@ async def shown(scene: Scene, out: Output) -> AsyncIterator[None]:
             with Live(console=console, auto_refresh=False, transient=True) as live:
                 tasks.start_soon(_redraw, scene, live)
                 yield
-            # What stays is not bound to the height of the terminal.
+            # Print the final scene with all events, since it no longer has to fit the screen.
             console.print(demo_view.live(scene))
         tasks.cancel_scope.cancel()
 

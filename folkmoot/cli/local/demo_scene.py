@@ -1,4 +1,4 @@
-"""The state of the demo: plain data that its work fills in and its views show."""
+"""The state of the demo, which the workloads update and the views display."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from folkmoot.views.members import ClusterView
 
 @attrs.define
 class Tally:
-    """One workload in numbers."""
+    """The counters and the result of one workload."""
 
     title: str
     done: int = 0
     """Operations that were acknowledged."""
     unknown: int = 0
-    """Operations without an answer: they took effect once or not at all."""
+    """The number of operations that got no response. Each took effect once or not at all."""
     detail: str = ""
     """The present state in a few words."""
     verdict: str = ""
     """What the final check found."""
     good: bool | None = None
-    """Whether the final check held; None before it."""
+    """Whether the final check passed, or None until it has run."""
 
 
 @attrs.define
 class Happening:
-    """Something that is told as it happens."""
+    """An event in the demo's timeline."""
 
     at_s: float
     text: str
@@ -41,7 +41,7 @@ class Scene:
     """The whole demo. Times are seconds since its start."""
 
     tell: Callable[[Happening], None] = lambda happening: None
-    """Called with each happening; views that redraw themselves do not need it."""
+    """Called with each new event. Only line-by-line output needs it."""
     phase: str = "starting"
     working: bool = True
     """Workers go on while this is true."""
@@ -49,7 +49,7 @@ class Scene:
     tallies: dict[str, Tally] = attrs.field(factory=dict)
     happenings: list[Happening] = attrs.field(factory=list)
     faults: list[str] = attrs.field(factory=list)
-    """What must not be and was seen: any of them fails the demo."""
+    """Descriptions of the failures that were observed. Any entry fails the demo."""
     killed_node: int = 0
     killed_at_s: float | None = None
     recovered_at_s: float | None = None
@@ -57,7 +57,7 @@ class Scene:
     ended_at_s: float = 0.0
     """When the workers were told to stop."""
     writes: list[float] = attrs.field(factory=list)
-    """When the acknowledged writes were: for the rate, and for the longest silence."""
+    """The time of each write's acknowledgement, used to compute the write rate."""
     _begun: float = attrs.field(factory=time.monotonic)
 
     @property
@@ -67,24 +67,24 @@ class Scene:
 
     @property
     def recovery_s(self) -> float | None:
-        """From the kill to the next acknowledged write; None where there is none yet."""
+        """Seconds from the leader's kill until writes resumed, or None if they have not yet."""
         if self.killed_at_s is None or self.recovered_at_s is None:
             return None
         return self.recovered_at_s - self.killed_at_s
 
     @property
     def done(self) -> int:
-        """All operations that were acknowledged."""
+        """The number of acknowledged operations in all workloads."""
         return sum(tally.done for tally in self.tallies.values())
 
     def say(self, text: str, style: str = "") -> None:
-        """Tell something."""
+        """Add an event to the timeline, and pass it to `tell`."""
         happening = Happening(self.now_s, text, style)
         self.happenings.append(happening)
         self.tell(happening)
 
     def fault(self, text: str) -> None:
-        """Note what must not be."""
+        """Record and announce a failure, which makes the demo fail."""
         self.faults.append(text)
         self.say(text, "bold red")
 
@@ -103,7 +103,7 @@ class Scene:
             self.say(f"writes resumed {pause_ms:,.0f} ms after the leader was killed", "bold green")
 
     def rate(self, window_s: float = 1.0) -> float:
-        """Acknowledged writes per second, lately."""
+        """Return the acknowledged writes per second over the last `window_s` seconds."""
         since = self.now_s - window_s
         count = 0
         for at in reversed(self.writes):

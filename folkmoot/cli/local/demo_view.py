@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from folkmoot.cli.local.processes import LocalCluster
 
 _LINES_ABOVE = 19
-"""What stands above the happenings on a terminal: they get the rest."""
+"""The terminal lines that the header and tables take. The event list gets the remaining lines."""
 _HAPPENINGS_MIN = 3
 
 NEXT = (
@@ -25,12 +25,12 @@ NEXT = (
 
 
 def plain_line(happening: Happening) -> str:
-    """One happening in a pipe."""
+    """Format an event as a line of piped output."""
     return f"{happening.at_s:6.2f} s  {happening.text}"
 
 
 def tell_lines(scene: Scene, out: Output) -> None:
-    """Let each happening be a line, from now on."""
+    """Print each future event of the scene as a line of text or JSON."""
 
     def tell(happening: Happening) -> None:
         if out.as_json:
@@ -42,13 +42,13 @@ def tell_lines(scene: Scene, out: Output) -> None:
 
 
 def progress_line(scene: Scene) -> str:
-    """The counts in a pipe, every now and then."""
+    """Format the operation counts and the write rate as a line of piped output."""
     counts = ", ".join(f"{tally.title} {tally.done:,}" for tally in scene.tallies.values())
     return f"{scene.now_s:6.2f} s  {counts}; {scene.rate():,.0f} writes/s"
 
 
 def live(scene: Scene, height: int | None = None) -> RenderableType:
-    """The whole, for a terminal of so many lines; None: with all happenings."""
+    """Render the scene for a terminal of `height` lines, or with all events if that is None."""
     from rich.console import Group
     from rich.text import Text
 
@@ -91,7 +91,7 @@ def _tallies(scene: Scene) -> RenderableType:
 
 
 def summary(scene: Scene, out: Output, cluster: LocalCluster) -> None:
-    """Say how it went and what to do next."""
+    """Print the demo's results, and the commands to try next."""
     if out.as_json:
         out.event({"event": "summary", **scene.as_data()}, ())
         return

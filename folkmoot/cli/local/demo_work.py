@@ -22,26 +22,26 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
 
 PAUSE_S = 0.002
-"""Between two operations of one worker: the demo is to show, not to measure."""
+"""The pause between a worker's operations. The demo does not try to measure throughput."""
 REIGN_S = 1.5
-"""How long an elected leader stays."""
+"""How long each leader of the demo's election leads before it resigns."""
 DELIVERY_TIMEOUT_S = 5.0
-"""A message that was acknowledged must have arrived by then."""
+"""How long the final check waits for subscribers to receive every acknowledged message."""
 KEYS = 100
 PREFIX = "demo/"
 
 
 NOT_APPLIED = (Unavailable, SessionEnded)
-"""What says for certain that an operation took no effect: the next one may be tried."""
+"""The errors which guarantee that an operation had no effect, so a worker can simply continue."""
 
 
 @attrs.frozen
 class Crew:
-    """The cluster and the counts that all workloads share."""
+    """The scene, clients and task groups that all workloads share."""
 
     scene: Scene
     clusters: Sequence[Cluster]
-    """One client each, with a session of its own."""
+    """The demo's clients, each with its own session."""
     workers: TaskGroup
     """For tasks that end soon after `scene.working` has become false."""
     listeners: TaskGroup
@@ -49,7 +49,7 @@ class Crew:
 
 
 class Workload(Protocol):
-    """Some workers with one purpose."""
+    """A group of workers that exercise one primitive, and a check of their results."""
 
     tally: Tally
 
@@ -58,7 +58,7 @@ class Workload(Protocol):
         ...
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """Compare; return a sentence on what was found, having noted faults in the scene."""
+        """Verify the final state, record any faults in `scene`, and return a one-line summary."""
         ...
 
 
@@ -71,7 +71,7 @@ class Increments:
         self.tally = Tally("counter")
 
     async def start(self, crew: Crew) -> None:
-        """One worker for each cluster object."""
+        """Start one worker for each client."""
         for cluster in crew.clusters:
             crew.workers.start_soon(self._add, crew.scene, cluster)
 
@@ -90,7 +90,7 @@ class Increments:
             await anyio.sleep(PAUSE_S)
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """The value must be the acknowledged increments, and at most those in doubt more."""
+        """Check that the value is the acknowledged count, plus at most the unknown outcomes."""
         value = await cluster.counter(self.name).get()
         done, unknown = self.tally.done, self.tally.unknown
         if not done <= value <= done + unknown:
@@ -110,7 +110,7 @@ class Writes:
         self._doubt: dict[str, set[int]] = {}
 
     async def start(self, crew: Crew) -> None:
-        """One worker alone, so that it knows what must be there."""
+        """Start a single writer, so that each key's expected value is known."""
         crew.workers.start_soon(self._write, crew.scene, crew.clusters[0])
 
     async def _write(self, scene: Scene, cluster: Cluster) -> None:
@@ -134,7 +134,7 @@ class Writes:
             await anyio.sleep(PAUSE_S)
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """Every key holds its last acknowledged value, or a later one that was in doubt."""
+        """Check that each key has its last acknowledged value, or a later unconfirmed one."""
         values = cluster.map(self.name)
         for key, expected in sorted(self._last.items()):
             found = await values.get(key)
@@ -153,11 +153,11 @@ class Holders:
     def __init__(self) -> None:
         self.tally = Tally("lock")
         self._held: list[tuple[int, float, float]] = []
-        """token, from, to"""
+        """The fencing token, start time and end time of each grant."""
         self._lost = 0
 
     async def start(self, crew: Crew) -> None:
-        """One worker for each cluster object: a lock is held by a session."""
+        """Start one worker for each client, so that different sessions compete for the lock."""
         for number, cluster in enumerate(crew.clusters):
             crew.workers.start_soon(self._hold, crew.scene, cluster, f"client {number + 1}")
 
@@ -179,7 +179,7 @@ class Holders:
             await anyio.sleep(PAUSE_S)
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """By time of entry: each token is greater than the one before, and no two stays overlap."""
+        """Check that successive grants have increasing tokens and do not overlap in time."""
         stays = sorted(self._held, key=lambda stay: stay[1])
         for (token, _, until), (next_token, since, _) in pairwise(stays):
             if next_token <= token:
@@ -200,7 +200,7 @@ class Reigns:
         self._reigns: list[tuple[int, float, float]] = []
 
     async def start(self, crew: Crew) -> None:
-        """One candidate for each cluster object."""
+        """Start one candidate for each client."""
         for number, cluster in enumerate(crew.clusters):
             crew.workers.start_soon(self._stand, crew.scene, cluster, f"client {number + 1}")
 
@@ -226,7 +226,7 @@ class Reigns:
             await anyio.sleep(0.05)
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """As for the lock: tokens only rise, and reigns do not overlap."""
+        """Check that successive terms have increasing tokens and do not overlap in time."""
         reigns = sorted(self._reigns, key=lambda reign: reign[1])
         for (token, _, until), (next_token, since, _) in pairwise(reigns):
             if next_token <= token:
@@ -248,7 +248,7 @@ class DemoMessages:
         self._received: list[list[int]] = []
 
     async def start(self, crew: Crew) -> None:
-        """The first cluster object publishes, the others receive. Returns once they listen."""
+        """Subscribe with every client but the first, and then start publishing with the first."""
         for cluster in crew.clusters[1:]:
             received: list[int] = []
             self._received.append(received)
@@ -286,7 +286,7 @@ class DemoMessages:
                     received.append(int(message.value))  # noqa: PERF401
 
     async def check(self, scene: Scene, cluster: Cluster) -> str:
-        """Each subscriber has what was acknowledged, once and in order."""
+        """Check that each subscriber received every acknowledged message once and in order."""
         with anyio.move_on_after(DELIVERY_TIMEOUT_S):
             while any(self._missing(received) for received in self._received):  # noqa: ASYNC110
                 await anyio.sleep(0.01)
@@ -309,5 +309,5 @@ class DemoMessages:
 
 
 def all_workloads() -> list[Workload]:
-    """One of each primitive."""
+    """Return a new workload for each primitive in the demo."""
     return [Increments(), Writes(), Holders(), Reigns(), DemoMessages()]

@@ -45,14 +45,16 @@ from folkmoot.system.socket_options import allow_rebinding
 from folkmoot.transport.address import parse_address
 
 TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
-"""A client's; each server has its own in its configuration file."""
+"""Names a client's certificate directory. Servers do not inherit this variable, because their
+configuration files name their own certificates.
+"""
 CERTIFICATES, CLIENT = "certs", "me"
-"""Where they are, and the name of the client that has one."""
+"""The subdirectory for certificates, and the name in the generated client certificate."""
 PEER_PORT_OFFSET = 10
-"""Members reach one another this many ports above the port for clients."""
+"""A server's peer port is its client port plus this offset, unless free ports are picked."""
 ADMIN_PORT_OFFSET = 20
 STOP_TIMEOUT_S = 10.0
-"""A server that has not stopped by then is killed."""
+"""How long a server has to stop gracefully before it is killed."""
 _PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
 
 
@@ -67,17 +69,19 @@ class LocalServer:
     process: subprocess.Popen[bytes] | None = None
     admin_address: str = ""
     joined_as: int = 0
-    """Its id in the cluster, once that is known: another than `node_id` if it has joined anew."""
+    """The server's current member ID, or 0 until known. It differs from `node_id` if the server has
+    rejoined as a new member.
+    """
     _read_bytes: int = 0
 
     @property
     def node_id(self) -> int:
-        """Its number here, and the id that it began with."""
+        """The server's initial member ID, which also names its files."""
         return self.member.node_id
 
     @property
     def member_id(self) -> int:
-        """What `status` calls it."""
+        """The server's current member ID, as `folkmoot status` shows it."""
         return self.joined_as or self.node_id
 
     @property
@@ -87,7 +91,7 @@ class LocalServer:
 
     @property
     def arguments(self) -> list[str]:
-        """What starts it, behind `folkmoot`."""
+        """The arguments to `folkmoot` that start this server."""
         machines = [f"--machine={machine}" for machine in self.machines]
         page = [
             f"--set=admin.listen={self.admin_address}",
@@ -109,15 +113,15 @@ class LocalServer:
 
     @property
     def running(self) -> bool:
-        """Whether the process is there."""
+        """Whether the process has started and has not exited."""
         return self.process is not None and self.process.poll() is None
 
     def start(self) -> None:
-        """Start the process, in a process group of its own: Ctrl-C is for the parent to pass on."""
+        """Start the server in its own process group, so that Ctrl-C reaches only the parent."""
         assert not self.running, f"server {self.node_id} runs already as {self.pid}"
         if self.process is None and self.log_path.exists():
-            self._read_bytes = self.log_path.stat().st_size  # what is there was told then
-        self.kill()  # collect an earlier one that ended by itself
+            self._read_bytes = self.log_path.stat().st_size  # skip the log of earlier runs
+        self.kill()  # reap the previous process, if it exited by itself
         with open(self.log_path, "ab") as log:
             self.process = start_child(
                 [*_PROGRAM, *self.arguments, "--stop-with-stdin"],
@@ -131,7 +135,7 @@ class LocalServer:
             self.process.send_signal(number)
 
     def kill(self) -> None:
-        """Kill it, if it still runs, and collect it."""
+        """Kill the process if it is still running, and reap it."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -139,7 +143,7 @@ class LocalServer:
                 self.process.stdin.close()
 
     def new_lines(self) -> list[str]:
-        """What it has logged since the last call, whole lines only."""
+        """Return the complete lines that the server has logged since the previous call."""
         try:
             with open(self.log_path, "rb") as log:
                 log.seek(self._read_bytes)
@@ -150,7 +154,7 @@ class LocalServer:
         return text.decode(errors="replace").splitlines()
 
     def last_words(self, count: int = 5) -> str:
-        """How it ended, and the last lines of its log."""
+        """Describe the process's exit status, followed by the last `count` lines of its log."""
         status = self.process.poll() if self.process else None
         how = "is running" if status is None else ending(status)
         with contextlib.suppress(FileNotFoundError):
@@ -161,25 +165,25 @@ class LocalServer:
 
 @attrs.define(eq=False)
 class LocalCluster:
-    """Some servers in one directory."""
+    """A cluster of local server processes whose files share one directory."""
 
     directory: Path
     servers: list[LocalServer]
     keep: bool = False
-    """Leave a temporary directory behind, to be looked into."""
+    """Whether to keep a temporary directory for inspection, instead of deleting it at the end."""
     ports: Reservation = attrs.field(factory=Reservation)
     has_picked_ports: bool = False
-    """Whether the kernel chose its ports. Their neighbours may be reserved by another cluster."""
+    """Whether the kernel chose the ports. If so, another cluster may have reserved nearby ones."""
 
     @property
     def certificate(self) -> Path | None:
-        """The folder with a client's certificate, if the cluster has such."""
+        """The directory of the client certificate, or None if the cluster does not use TLS."""
         folder = self.directory / CERTIFICATES / f"client-{CLIENT}"
         return folder if folder.exists() else None
 
     @property
     def url(self) -> str:
-        """What clients are given."""
+        """The URL with which clients connect."""
         scheme = SCHEME if self.certificate is None else SECURE_SCHEME
         return scheme + ",".join(self.addresses)
 
@@ -189,7 +193,10 @@ class LocalCluster:
         return [server.member.client_address for server in self.servers]
 
     def add_pages(self) -> None:
-        """Give each server an admin port from its next start on: the usual one, if that is free."""
+        """Assign each server an admin port for the web console, effective at its next start.
+
+        The port is `ADMIN_PORT_OFFSET` above the client port if that is free, or else any free one.
+        """
         members = [server.member for server in self.servers]
         taken = {one.client_address for one in members} | {one.peer_address for one in members}
         for server in self.servers:
@@ -201,7 +208,7 @@ class LocalCluster:
             taken.add(server.admin_address)
 
     def page(self, node_id: int) -> str:
-        """Where a server's page is, after `add_pages`."""
+        """Return the URL of a server's web console. Call `add_pages` first."""
         return f"http{'s' if self.certificate else ''}://{self.server(node_id).admin_address}"
 
     def server(self, node_id: int) -> LocalServer:
@@ -209,15 +216,15 @@ class LocalCluster:
         return next(server for server in self.servers if server.node_id == node_id)
 
     def start(self) -> None:
-        """Start all that do not run."""
+        """Start every server that is not running."""
         for server in self.servers:
             if not server.running:
                 server.start()
 
     async def wait_ready(self, timeout_s: float) -> int:
-        """Wait until a leader serves; return its node id.
+        """Wait until the cluster has a leader, and return its node ID.
 
-        Raises ServerDied as soon as one of them ends, Unavailable when the time is over.
+        Raises ServerDied as soon as any server exits, and Unavailable after `timeout_s`.
         """
         from folkmoot.cli.common.members import look
 
@@ -239,7 +246,7 @@ class LocalCluster:
         )
 
     async def stop(self) -> None:
-        """End all processes: ask, wait, and kill what is left. Cannot be cancelled half-way."""
+        """Stop all servers, and kill any left after `STOP_TIMEOUT_S`. This ignores cancellation."""
         with anyio.CancelScope(shield=True):
             for server in self.servers:
                 if server.process is not None:
@@ -250,7 +257,7 @@ class LocalCluster:
             self.kill()
 
     def kill(self) -> None:
-        """Kill what still runs, and collect every process."""
+        """Kill and reap all server processes."""
         for server in self.servers:
             server.kill()
 
@@ -264,14 +271,15 @@ def local_cluster(
     machines: Sequence[str] = (),
     tls: bool = False,
 ) -> Iterator[LocalCluster]:
-    """Lay out a cluster of `nodes` servers (3), clients at `port` and above (0: any free ports).
+    """Configure a local cluster of `nodes` servers (3 by default), without starting them.
 
-    In `data` it is kept, and an earlier one there is taken up again; otherwise it lives in a
-    temporary directory that is removed at the end. No server outlives the block, and the ports stay
-    reserved throughout. With `tls` each server has a certificate, and so has a client, which this
-    process is in the block.
-    Raises ConfigError for a port in use, before anything is written, or a layout other than the one
-    in `data`.
+    Client ports start at `port`, and 0 picks free ports. The files are kept in `data`, and an
+    existing cluster there is reused. Without `data`, they are in a temporary directory that is
+    removed at the end. No server outlives the block, and the ports stay reserved throughout. With
+    `tls`, each server gets a certificate, and this process uses a client certificate in the block.
+
+    Raises ConfigError, before anything is written, if a port is in use or the arguments conflict
+    with the cluster in `data`.
     """
     directory = Path(data).absolute() if data else Path(tempfile.mkdtemp(prefix="folkmoot-"))
     cluster: LocalCluster | None = None
@@ -312,7 +320,7 @@ def local_cluster(
 
 @contextlib.contextmanager
 def _client_of(cluster: LocalCluster) -> Iterator[None]:
-    """Let this process be a client of that cluster, if certificates are asked for there."""
+    """Replace the TLS environment variables with those for `cluster` during the block."""
     names = TLS_VARIABLE, "FOLKMOOT_TLS_TOKEN", "FOLKMOOT_TLS_TOKEN_FILE"
     before = {name: os.environ.pop(name) for name in names if name in os.environ}
     try:
@@ -328,10 +336,13 @@ def _client_of(cluster: LocalCluster) -> Iterator[None]:
 def newcomer(
     addresses: Sequence[str], machines: Sequence[str], tls: str, has_left: Callable[[], bool]
 ) -> Iterator[LocalServer]:
-    """Lay out a server that joins the cluster at these client addresses, in a temporary directory
-    that is removed at the end, as is the server. It stays while the cluster may count on its vote.
+    """Configure a server that will join the cluster at these client addresses.
 
-    `tls` is a client's folder, of `up --tls`: the authority beside it certifies the server.
+    The server is killed at the end of the block. Its temporary directory is removed only if it has
+    left the cluster or has no data, because the cluster may otherwise still need its vote.
+
+    `tls` is a client certificate directory from `up --tls`, or empty. The certificate authority in
+    its parent directory issues the server's certificate.
     """
     secure = ""
     if tls:
@@ -377,7 +388,7 @@ def plan(nodes: int, port: int, pick: Callable[[int], list[int]] = free_ports) -
 
 
 def check_ports(members: Sequence[Member], advice: str) -> None:
-    """Raise ConfigError naming the first port that another program listens on, and what to do."""
+    """Raise ConfigError, with `advice`, for the first of the members' ports that is unavailable."""
     for member in members:
         for address in (member.client_address, member.peer_address):
             if error := why_taken(address):
@@ -394,7 +405,7 @@ def bind_address(address: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
 
 
 def why_taken(address: str) -> OSError | None:
-    """Return why nothing could listen there now, if that is so."""
+    """Try to bind `address`. Return the error, or None if the address is free."""
     try:
         family, place = bind_address(address)
         with socket.socket(family) as probe:
@@ -434,9 +445,9 @@ def write_layout(directory: Path, members: Sequence[Member], *, tls: bool = Fals
 
 
 def read_layout(directory: Path, nodes: int | None, port: int | None) -> list[Member]:
-    """Read the members of an earlier layout; empty where there is none.
+    """Return the members of the cluster that is configured in `directory`, or an empty list.
 
-    Raises ConfigError when it is not what `nodes` and `port` ask for.
+    Raises ConfigError if that cluster does not match `nodes` and `port`.
     """
     path = directory / "node-1.toml"
     if not path.exists():

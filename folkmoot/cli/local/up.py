@@ -1,7 +1,7 @@
-"""`folkmoot up`: a cluster of real server processes on this machine, for development.
+"""`folkmoot up`: a cluster of real server processes on this host, for development.
 
-All of them end with it, however it ends. What happens is told in lines: who leads, who is gone,
-what the servers warn of.
+The servers stop when the command ends, even if it is killed. Meanwhile, the command prints leader
+changes, server exits and the servers' warnings.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ TRY = (
     "folkmoot inspect nightly",
     "folkmoot status --watch",
 )
-"""What to do with a new cluster."""
+"""Example commands to print once the cluster is ready."""
 READY_TIMEOUT_S = 30.0
 WATCH_INTERVAL_S = 0.3
 
@@ -145,7 +145,7 @@ async def serve(
     gateway: contextlib.AbstractAsyncContextManager[str],
     ready_s: float,
 ) -> int:
-    """Start the servers, and tell what happens until none is left. Ends them all."""
+    """Start the servers, and print events until all have exited. Always stops them at the end."""
     try:
         cluster.start()
         leader = await cluster.wait_ready(ready_s)
@@ -154,14 +154,14 @@ async def serve(
             await teller.follow()
         teller.say("all servers have exited")
     finally:
-        with contextlib.suppress(BrokenPipeError):  # that may be why we end
+        with contextlib.suppress(BrokenPipeError):  # a closed pipe may be why the command is ending
             teller.say("stopping")
         await cluster.stop()
     return ExitCode.UNAVAILABLE
 
 
 async def add_server(options: Options, machines: Sequence[str]) -> int:
-    """Run one more server, a member of the cluster that is up, until this is cancelled."""
+    """Add a server to the running cluster at --url, and remove it again on cancellation."""
     import anyio
 
     from folkmoot.api.url import addresses_of, shared_path
@@ -204,7 +204,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
 
 
 class Teller:
-    """Says in lines what happens to a local cluster."""
+    """Prints the events of a local cluster as they occur."""
 
     def __init__(self, out: Output, cluster: LocalCluster, *, verbose: bool) -> None:
         self.out = out
@@ -212,12 +212,12 @@ class Teller:
         self.verbose = verbose
         self._leader: tuple[int, int] | None = None
         self._gone: set[int] = set()
-        """Whose process, started here, has ended."""
+        """The node IDs of the child processes whose exit has been reported."""
         self._down: set[int] = set()
-        """Who did not answer when last asked."""
+        """The IDs of the members that did not respond to the latest status request."""
 
     def say(self, text: str, *, style: str = "", **data: object) -> None:
-        """Tell one thing, with the time."""
+        """Print one event with a timestamp. `data` holds extra fields for JSON output."""
         at = time.strftime("%H:%M:%S")
         if self.out.as_json:
             self.out.event({"time": at, "event": text, **data}, ())
@@ -227,10 +227,10 @@ class Teller:
             self.out.line(f"{at}  {text}")
 
     def ready(self, leader: int, gateway: str = "") -> None:
-        """Say where the cluster is and what to try."""
+        """Print the cluster's addresses and some commands to try."""
         cluster = self.cluster
         leading = next((one for one in cluster.servers if one.member_id == leader), None)
-        # Another one's page: the leader is there to be killed.
+        # Prefer a follower's web console, because the user is invited to kill the leader.
         page = cluster.page((leading.node_id if leading else 0) % len(cluster.servers) + 1)
         if self.out.as_json:
             pids = {str(server.member_id): server.pid for server in cluster.servers}
@@ -276,7 +276,7 @@ class Teller:
             self.out.line(line)
 
     async def follow(self) -> None:
-        """Tell what happens, until no server is left."""
+        """Print server logs, exits and leader changes until no server is running."""
         import anyio
 
         from folkmoot.cli.common.members import look
@@ -289,7 +289,7 @@ class Teller:
             is_any_left = any(server.running for server in self.cluster.servers)
             with contextlib.suppress(Unavailable):
                 self._tell_changes(await look(self.cluster.addresses, timeout_s=1.0))
-                is_any_left = True  # also one that was started again by hand
+                is_any_left = True  # a server responded, perhaps one that the user restarted
             await anyio.sleep(WATCH_INTERVAL_S)
         self._tell_gone()
 

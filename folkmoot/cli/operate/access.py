@@ -1,4 +1,4 @@
-"""`access` and `token`: who may do what, how much of it, and who comes in without a certificate."""
+"""`access` and `token`: manage access rules, quotas and authentication tokens."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _OFF = "the rules are off, so every client has full access; enable them with `folkmoot access on`"
 _REVOKED_AT_ONCE = 20
-"""The expired tokens that one `token issue` revokes. Each needs a command."""
+"""How many expired tokens `token issue` revokes at a time to make room. Each takes a command."""
 
 
 def _identity(who: str) -> str:
@@ -77,7 +77,7 @@ ACTION = click.Choice(ACTIONS)
 
 
 class _Directory:
-    """Asks the cluster's directory, each time within --timeout."""
+    """Sends commands and queries to the cluster's resource directory, each within --timeout."""
 
     def __init__(self, cluster: Cluster, timeout_s: float) -> None:
         self._cluster = cluster
@@ -379,7 +379,7 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
 async def _set_quotas(
     options: Options, directory: _Directory, who: str, given: dict[str, int]
 ) -> None:
-    """Set the quotas, in one command unless there are more than it takes."""
+    """Set the quotas. If all are given, `leases` is sent separately, to fit a command's limit."""
     parts = [given]
     if len(given) > len(QUOTAS):
         parts = [{one: given[one] for one in QUOTAS}, {"leases": given["leases"]}]

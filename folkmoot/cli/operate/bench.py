@@ -1,7 +1,7 @@
-"""`folkmoot bench`: how fast is the cluster that --url names, roughly and quickly.
+"""`folkmoot bench`: a quick estimate of a cluster's throughput and latency.
 
-One process, one event loop, plain writes and reads of a map. The full comparison, with peers and
-settings kept equal, is `make bench` of the project.
+It writes and reads a map from one process and one event loop. For a comparison with other systems
+under equal settings, run `make bench` in the repository.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Run:
     errors: int = 0
 
     def row(self) -> dict[str, object]:
-        """The stable shape in tables and JSON."""
+        """Return the figures as a row for tables and JSON. Scripts rely on its keys."""
         found = sorted(self.latencies_s)
         return {
             "operations": len(found),
@@ -112,7 +112,7 @@ class Run:
 
 
 def percentile_ms(ordered_s: list[float], part: float) -> float | None:
-    """The latency that `part` of all stay at or below (nearest rank), in milliseconds."""
+    """Return the nearest-rank quantile `part` (0 to 1) of sorted latencies, in milliseconds."""
     if not ordered_s:
         return None
     rank = max(0, math.ceil(part * len(ordered_s)) - 1)
@@ -125,7 +125,7 @@ async def measure(
     seconds: float,
     advance: Callable[[float], None],
 ) -> Run:
-    """Run `operation` in so many tasks for so long. What fails is counted, not timed."""
+    """Repeat `operation` in `tasks` tasks for `seconds`. Failures are counted but not timed."""
     import anyio
 
     from folkmoot.core.errors import FolkmootError
@@ -164,7 +164,7 @@ async def measure(
 
 
 def progress(options: Options, total_s: float) -> Any:
-    """A progress bar on a terminal, on standard error; elsewhere nothing."""
+    """Return a context that yields a function to advance a progress bar, shown on terminals."""
     import contextlib
     import sys
 

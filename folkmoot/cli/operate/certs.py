@@ -1,4 +1,4 @@
-"""`certs`: a cluster's own authority, and certificates for its servers and clients."""
+"""`certs`: create a cluster's certificate authority, and issue server and client certificates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from folkmoot.settings.certificates import Holder
 
 DIRECTORY = "certs"
-"""Where they are made."""
+"""The default directory for the certificate authority and the certificates that it issues."""
 _directory = click.option(
     "--dir",
     "directory",

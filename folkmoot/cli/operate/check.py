@@ -32,7 +32,7 @@ _SEVERITY = State.CRITICAL, State.WARNING, State.UNKNOWN
 
 
 class _Plugin(CliCommand):
-    """A mistyped option must not end with 2, which means CRITICAL."""
+    """Reports usage errors as UNKNOWN, because click's exit code 2 means CRITICAL to Nagios."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -198,7 +198,8 @@ def _report(
     values = {f"{one.name}_{one.member}" if one.member else one.name: one.value for one in readings}
     line = f"FOLKMOOT {state.name} - {'; '.join(texts) or 'the cluster serves'}"
     line += "".join(f"; note: {one.text}" for one in limits if one.is_advance_warning)
-    line = line.replace("|", r"\x7c")  # a bar in a name would start the performance data
+    # Nagios reads everything after a "|" as performance data, and a name may contain one.
+    line = line.replace("|", r"\x7c")
     if values:
         line += " | " + " ".join(f"{name}={value}" for name, value in values.items())
     result: dict[str, object] = {"state": state.name, "problems": texts, "values": values}

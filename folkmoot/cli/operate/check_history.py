@@ -33,8 +33,9 @@ def check_files(
     seconds: float | None,
     black_box: bool,
 ) -> int:
-    """Check and report; return the exit code. Raises UsageError."""
-    if html is not None and html.suffix not in (".html", ".htm"):  # it may be a history
+    """Check history files, print the report, and return the exit code. Raises UsageError."""
+    # Do not overwrite a history file that was passed to --html by mistake.
+    if html is not None and html.suffix not in (".html", ".htm"):
         raise UsageError(f"--html {html}: the file name must end in .html")
     history = read(files, skew)
     total = sum(len(resource.calls) for resource in history.resources)
@@ -49,7 +50,7 @@ def check_files(
         notes.append("a writer that was not recorded in these files looks like a violation, too")
     if html is not None:
         try:
-            html.touch(0o600)  # it shows recorded values
+            html.touch(0o600)  # private, because the report contains recorded values
             html.write_text(picture(report, notes), encoding="utf-8", errors="replace")
         except OSError as error:
             raise UsageError(f"--html {html}: {error.strerror}; choose another file") from None

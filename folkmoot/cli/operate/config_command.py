@@ -1,4 +1,4 @@
-"""`config show` and `config validate`: what a server or a client would be started with, and why."""
+"""`config show` and `config validate`: the effective settings, and the source of each."""
 
 from __future__ import annotations
 

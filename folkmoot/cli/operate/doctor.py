@@ -1,4 +1,4 @@
-"""`folkmoot doctor` says what to mend; `folkmoot debug` gathers what a maintainer needs."""
+"""`folkmoot doctor` diagnoses problems, and `folkmoot debug` collects data for a bug report."""
 
 from __future__ import annotations
 
@@ -123,7 +123,8 @@ def _check_up(
     from folkmoot.views.problems import State
 
     checkup, server = Checkup(hides_names=hides_names), None
-    # An operator's certificate in the environment is for asking; it is not the server's.
+    # A client certificate in the environment belongs to the operator. Use it for requests to the
+    # cluster, but keep it out of the server configuration that is being examined.
     operator = _operators_certificate()
     del given["log_level"]
     options.tls_directory = operator or given["tls"]
@@ -146,11 +147,11 @@ def _check_up(
 
 
 def _operators_certificate() -> str:
-    """Return the folder that the environment names, if it is a client's."""
+    """Return the TLS directory from the environment if it holds client credentials, or else ""."""
     from folkmoot.settings.config_sources import client_from_environment
     from folkmoot.transport.credentials import NODE, credentials_in
 
-    with suppress(ConfigError):  # it becomes a finding
+    with suppress(ConfigError):  # the checkup reports this error later
         tls = client_from_environment(os.environ).tls
         if (found := credentials_in(tls)) and not found.subject.startswith(NODE):
             return tls.directory
@@ -172,9 +173,9 @@ def _print(out: Output, rows: list[dict[str, str]]) -> None:
 
 
 def _files(directory: Path) -> dict[str, int]:
-    """Return the size of each file. None is opened."""
+    """Return the sizes of up to `FILES_MAX` files by name, without opening the files."""
     found = {}
-    with suppress(OSError):  # a finding says so
+    with suppress(OSError):  # the checkup has already reported an inaccessible directory
         for file in sorted(directory.iterdir())[:FILES_MAX]:
             with suppress(FileNotFoundError):
                 found[file.name] = file.stat().st_size

@@ -27,29 +27,29 @@ from folkmoot.views.queues import diagnose_queues
 
 HERE, CLUSTER = "this machine", "the cluster"
 _TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
-"""In the error of a connection: something listens there."""
+"""Matches the connection errors which show that a server is listening, but rejected the client."""
 _UPGRADE = "It runs a different release. Install the same one everywhere; see docs/upgrading.md."
 _unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
 
 
 @attrs.define
 class Checkup:
-    """What was found, by what it is about; and what the members have said."""
+    """The findings, grouped by subject (this host, the cluster or a member), and member reports."""
 
     findings: dict[str, list[Finding]] = attrs.field(factory=lambda: {HERE: [], CLUSTER: []})
     reports: dict[int, Mapping[str, Any]] = attrs.field(factory=dict)
     view: ClusterView | None = None
     queue_findings: list[Finding] = attrs.field(factory=list)
-    """Kept apart because they name queues, which a bug report must not."""
+    """Findings about queues. They are separate because a bug report must omit queue names."""
     hides_names: bool = attrs.field(default=False, kw_only=True)
     """Whether to omit clients and prefixes from the findings about limits, for a bug report."""
     _is_server: bool = False
-    """It asks with a server's certificate, which is told the status only."""
+    """Whether requests use a server certificate, which may read the status but not full reports."""
     _is_shared: bool = False
 
     @property
     def rows(self) -> list[dict[str, str]]:
-        """The findings in their stable shape."""
+        """The findings as output rows. Scripts rely on their keys."""
         return [
             {"about": about, **one._asdict(), "state": one.state.name}
             for about, some in self.findings.items()
@@ -57,7 +57,7 @@ class Checkup:
         ]
 
     def run(self, options: Options, server: NodeConfig | None) -> None:
-        """Examine the cluster; and this machine, if it is that of a `server`."""
+        """Examine the cluster. Given a `server` configuration, also examine this host for it."""
         own = None
         try:
             own = credentials_in(options.load().client.tls)
@@ -90,7 +90,7 @@ class Checkup:
             self.findings[HERE] += doctor_host.examine_shared(root)
 
     def _try_as_server(self, options: Options, server: NodeConfig) -> None:
-        """The operator's certificate is accepted; the server's may not be."""
+        """Check that the cluster accepts the server's certificate, and not just the operator's."""
         options.tls_directory = server.tls.directory
         timeout_s = options.timeout_or(STATUS_TIMEOUT_S)
         try:

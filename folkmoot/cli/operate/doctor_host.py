@@ -1,4 +1,4 @@
-"""The tests of a server's host, for `doctor` and `server --check`. They lock and leave nothing."""
+"""Checks a server's host for `doctor` and `server --check`. Takes no locks and leaves no files."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from folkmoot.views.diagnosis import Finding, judged
 from folkmoot.views.problems import State
 
 SYNCS, SYNCS_S = 200, 1.0
-"""The test of the disk ends after so many, or so long."""
+"""The fsync test stops after this many syncs or this many seconds, whichever comes first."""
 _Tests = dict[str, Callable[[NodeConfig], Iterator[Finding]]]
 _OTHER_DIRECTORY = (
     "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
@@ -53,9 +53,9 @@ _OTHER_DIRECTORY = (
 def examine(
     config: NodeConfig, status: Mapping[str, Any], *, is_running: bool
 ) -> Iterator[Finding]:
-    """Yield all findings. What keeps one test from being done is a finding, too.
+    """Yield all findings about this host. An error that prevents a check is a finding too.
 
-    `status` is that of a member of its cluster; empty where none answers.
+    `status` comes from a member of the server's cluster, and is empty if none responded.
     """
     yield from diagnosis.of_settings(settings_of(config))
     yield from diagnosis.of_host(host_facts())
@@ -67,7 +67,7 @@ def examine(
         "audit trail": _audit,
         "addresses": _addresses,
     }
-    if not is_running:  # else the server has the ports, and limits of its own
+    if not is_running:  # a running server occupies the ports, and has its own file limit
         tests |= {"ports": _ports, "descriptors": _descriptors}
         tests["identity"] = lambda config: chain(_holder(config), _identity(config, status))
     yield from _run(tests, config)
@@ -121,7 +121,10 @@ def _clock() -> Iterator[Finding]:
 
 
 def _writable(wanted: Path) -> Path:
-    """Return a directory, or that in which it will be made. Raises OSError."""
+    """Check that `wanted`, or its nearest existing ancestor, is writable, and return that path.
+
+    Raises OSError if it is not.
+    """
     place = next(one for one in (wanted, *wanted.parents) if one.exists())
     try:
         tempfile.TemporaryFile(dir=place).close()
@@ -273,7 +276,7 @@ def _addresses(config: NodeConfig) -> Iterator[Finding]:
 
 
 def _freed_ports(config: NodeConfig) -> Container[int]:
-    """Return the ports that stopping the running server may free: all, if its own are unknown."""
+    """Return the running server's listening ports, or all ports if those cannot be determined."""
     if holder := holder_of(Path(config.data_dir or "")):
         _, pid, *_ = holder.split()
         return processes.listening_ports(int(pid)) or range(1 << 16)

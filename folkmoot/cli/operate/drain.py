@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from folkmoot.views.members import ClusterView, MemberView
 
 ASK_TIMEOUT_S = 1.0
-"""Without --timeout, a member that has not responded by then counts as down."""
+"""Without --timeout, how long a member has to respond before it counts as down."""
 POLL_S = 0.1
 
 
@@ -104,7 +104,7 @@ async def _drain_if_safe(options: Options, node: int) -> int:
 
 def _remedy(view: ClusterView, member: MemberView) -> str:
     """Say how to proceed with a member that the quorum needs."""
-    if member.status is None:  # it may still be voting, unseen from here
+    if member.status is None:  # the member may be unreachable from here, yet still voting
         return "It does not respond: if its server is not running, start it without draining"
     if sum(one.voter for one in view.members) < 3:
         return "With fewer than three voters, a restart needs downtime: skip this step to accept it"
@@ -112,7 +112,7 @@ def _remedy(view: ClusterView, member: MemberView) -> str:
 
 
 def _other_voters(view: ClusterView, member: MemberView) -> list[MemberView]:
-    """Return the running ones. A drained member does not count, because it may be stopped too."""
+    """Return the other running voters, except drained ones, which may be stopped too."""
     running = [one for one in view.members if one.voter and one.status and not one.is_drained]
     return [one for one in running if one.node_id != member.node_id]
 
@@ -200,7 +200,7 @@ async def _new_entry(options: Options, members: list[MemberView]) -> int:
     async def probe(member: MemberView) -> None:
         try:
             indexes.append(await ask_member(member, "probe", timeout_s=options.timeout))
-        except BadCommand:  # an earlier release: use the entries that it has
+        except BadCommand:  # an earlier release has no `probe`, so use the leader's last entry
             status = await ask_member(member, "status", timeout_s=options.timeout)
             if status["role"] == "leader":
                 indexes.append(status["last_index"])

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 DEFAULT_PORT = 7480
 DEFAULT_MAX_TTL_S = 30.0
 _YOUNG_OBJECTS = 20_000
-"""With the default threshold, the collector keeps scanning the objects of requests in flight."""
+"""The garbage collector's threshold for the youngest generation. With the default, the collector
+keeps scanning the objects of requests in flight.
+"""
 
 
 @click.command(cls=CliCommand)

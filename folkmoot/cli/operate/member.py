@@ -1,7 +1,7 @@
-"""`folkmoot member`: who the members are, and how they come and go.
+"""`folkmoot member`: list and change the members of a cluster.
 
-Each command that changes something says what is going on until the change is over: committed, and
-the newcomer caught up. To stop looking (Ctrl-C) does not undo the change, which goes on by itself.
+A command that changes the membership reports progress until the change is committed and any new
+voter has caught up. Ctrl-C only stops the reporting: the cluster continues with the change.
 """
 
 from __future__ import annotations
@@ -189,7 +189,7 @@ def _run(
 
 @attrs.frozen
 class Change:
-    """One change that is asked for, and when it is over."""
+    """A requested membership change. `done` tests the member's row, or None, for completion."""
 
     operation: str
     node: int
@@ -210,10 +210,10 @@ async def _change(options: Options, change: Change) -> int:
 
 
 async def _begin(options: Options, view: ClusterView, change: Change) -> int:
-    """Ask the leader for a change until it begins it: first, those who are to vote must answer.
+    """Request a change until the leader starts it, and return the index of its log entry.
 
-    Returns the entry that begins it. Once a request has had no answer, whatever goes wrong is
-    OutcomeUnknown: that request may have begun it.
+    The leader waits until it can reach a majority of the proposed voters. After a request that got
+    no response, any later failure becomes OutcomeUnknown, as that request may have taken effect.
     """
     import anyio
 
@@ -236,8 +236,9 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
                 former, view = _parts(view), await _look(options)
                 if _parts(view) != former or anyio.current_time() >= give_up_at:
                     raise
-                # A member has said something new of itself: what was decided still holds.
-            except (NotLeader, NoLeader, ConnectionLost) as error:  # another one is about to lead
+                # Only a member's own details changed, not the members or their roles, so it is safe
+                # to retry with the newer configuration.
+            except (NotLeader, NoLeader, ConnectionLost) as error:  # the leader may be changing
                 is_unanswered, before = isinstance(error, ConnectionLost), _entry(view)
                 if is_unanswered:
                     in_doubt.enter_context(_may_have_begun())
@@ -254,7 +255,10 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
 
 @contextmanager
 def _may_have_begun() -> Iterator[None]:
-    """Let no error say that nothing was applied: a change goes on without this program."""
+    """Convert errors that claim nothing was applied into OutcomeUnknown.
+
+    A membership change that has started continues even if this command fails.
+    """
     try:
         yield
     except FolkmootError as error:
@@ -281,8 +285,9 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
             raise UsageError(f"member {node} is a learner: `folkmoot member promote {node}`")
         return found is not None if reader else _votes(found)
 
-    # At a new machine's address there may be the member that it replaces: that one stays down. A
-    # newcomer that has just been named does not answer yet either, but soon.
+    # The new server may reuse the address of a dead member that it replaces. Ignore members at that
+    # address that are down now, until they respond: a dead one never will, whereas one that has
+    # only just been added soon does.
     lost = {one.node_id for one in view.members if one.peer_address == peer and not one.status}
 
     def is_meant(row: Row) -> bool:
@@ -302,11 +307,11 @@ async def _until(
     done: Callable[[Row | None], bool],
     entry: int = 0,
 ) -> ClusterView:
-    """Look again and again until a change is over; say meanwhile how far it is.
+    """Poll until a membership change is complete, printing its progress. Return the final view.
 
-    `entry` began it, if this program did. It may be lost with its leader: then the members that are
-    returned are older than that. Raises OutcomeUnknown where nobody leads for too long, or the
-    change is overtaken.
+    `entry` is the log index at which this command started the change, or 0. If a leader change
+    discards that entry, the returned view has an older configuration. Raises OutcomeUnknown if
+    there is no leader for --timeout, or if the member unexpectedly leaves or is changed again.
     """
     import anyio
 
@@ -315,7 +320,7 @@ async def _until(
         try:
             view = await _look(options)
             _leader(view)
-        except FolkmootError as error:  # another leader is about to go on with it
+        except FolkmootError as error:  # the next leader may continue the change
             text = str(error)
             if anyio.current_time() >= led_at + options.timeout:
                 with _may_have_begun():
@@ -346,8 +351,9 @@ async def _until(
 
 
 async def joined(options: Options, peer_address: str, check: Callable[[], None]) -> int:
-    """Wait until the server at an address has a vote; return its node id. `check` raises where
-    that is in vain.
+    """Wait until the server at `peer_address` is a voter, and return its node ID.
+
+    `check` is called while polling, and can raise to abort the wait, as when the server has exited.
     """
 
     def is_done(found: Row | None) -> bool:
@@ -372,7 +378,7 @@ def _is_gone(found: Row | None) -> bool:
 
 
 def _entry(view: ClusterView) -> int:
-    """The entry that said last who the members are."""
+    """Return the log index of the latest cluster configuration."""
     return int(view.best["configuration"]["index"])
 
 
@@ -387,7 +393,7 @@ def _leader(view: ClusterView) -> MemberView:
 
 
 def _no_leader(view: ClusterView) -> str:
-    """Say why nobody leads, and what helps."""
+    """Return a message that explains why there is no leader, with a remedy if one is known."""
     text = f"no leader: {view.up} of {len(view.members)} members responded"
     down = [one.node_id for one in view.members if one.status is None]
     if not view.has_majority:

@@ -1,8 +1,8 @@
-"""`folkmoot server`: one member of a cluster as a process of its own.
+"""`folkmoot server`: run one member of a cluster in this process.
 
-It logs plain lines to standard error, stops gracefully on SIGTERM and SIGINT (a second one stops it
-at once), and where it cannot start or go on it says why in one sentence and exits as
-`folkmoot/cli/common/exits.py` lists.
+The server logs plain lines to standard error. It stops gracefully on SIGTERM or SIGINT, and
+immediately on a second signal. If it cannot start or continue, it prints the reason and exits with
+a code from `folkmoot/cli/common/exits.py`.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ def server(
     outdated member within a second or two of detecting it, but cannot undo what it has already
     done.
     """
-    _report_low_memory(options)  # before the imports, which may exhaust it
+    _report_low_memory(options)  # before the imports, which may exhaust the memory
 
     import anyio
 
@@ -172,12 +172,13 @@ def server(
         check_server(options, config, load_machines(options, machines))
         return ExitCode.OK
     if stop_with_stdin:
-        os.environ.pop(systemd.VARIABLE, None)  # the unit belongs to the parent process
+        os.environ.pop(systemd.VARIABLE, None)  # the systemd unit belongs to the parent process
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
     raise_limit()
     # A log collector that stalls must not stop the server.
     with written_by_thread(STDERR) as errors, written_by_thread(STDOUT) as printed:
-        kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
+        # Import machines after redirecting the streams, because they may create log handlers.
+        kinds = [load_machine(text) for text in machines]
         errors.replace_bypasses()
         printed.replace_bypasses()
         start_logging(log_level)
@@ -212,7 +213,7 @@ def server_config(
     insecure: bool,
     **member: Any,
 ) -> NodeConfig:
-    """Return what a server is started with. Raises ConfigError."""
+    """Build a server's configuration from its command-line options. Raises ConfigError."""
     from folkmoot.api.url import SECURE_SCHEME
 
     more = _joining(join, replaces, reader=reader)
@@ -236,10 +237,11 @@ def member_config(
     embedded: bool = False,
     standalone: bool = False,
 ) -> NodeConfig:
-    """Put flags above environment and file. Raises ConfigError, also for what makes no server.
+    """Build a member's configuration. Flags override the environment and the file.
 
-    `embedded`: for the one node of `folkmoot.open(DIR)`, which has no members to name.
-    `standalone`: a data directory without addresses is enough.
+    `embedded` configures the single node of `folkmoot.open(DIR)`, and forbids a member list.
+    `standalone` accepts a data directory without addresses. Raises ConfigError if the settings are
+    invalid, or insufficient for a server.
     """
     from folkmoot.core.errors import ConfigError
     from folkmoot.settings import config_sources
@@ -277,7 +279,7 @@ def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[st
 
 
 def _report_low_memory(options: Options) -> None:
-    """Warn in advance, because a process that exceeds its limit is killed without a message."""
+    """Warn if memory is low, because a process over its limit is killed without a message."""
     from folkmoot.core.budget.startup import memory_warning
     from folkmoot.system.free_memory import FreeMemory
 
@@ -292,7 +294,7 @@ def _memory_reserve() -> int:
 
 
 def check(config: NodeConfig) -> None:
-    """Refuse what is allowed for an embedded node, but makes no sense for a server."""
+    """Raise ConfigError if members or data_dir are missing. Only embedded nodes may omit them."""
     from folkmoot.core.errors import ConfigError
 
     if config.is_embedded:
@@ -316,14 +318,14 @@ def has_uvloop() -> bool:
 
 
 class _ErrorOutput:
-    """Standard error as it is at the moment: a bar takes its place, and lines go above it."""
+    """Writes to the current `sys.stderr`, so that log lines appear above any progress bar."""
 
     def write(self, text: str) -> int:
-        """Write it there."""
+        """Write to the current `sys.stderr`."""
         return sys.stderr.write(text)
 
     def flush(self) -> None:
-        """Let it be seen."""
+        """Flush the current `sys.stderr`."""
         sys.stderr.flush()
 
 
@@ -350,7 +352,7 @@ async def serve(
     outputs: Sequence[OutputThread],
     machine_names: Sequence[str] = (),
 ) -> int:
-    """Run the node until it is told to stop or has to. Raises what stopped it."""
+    """Run the node until a signal or a failure stops it. A failure is raised."""
     import anyio
 
     from folkmoot.core.errors import ConfigError
@@ -375,7 +377,8 @@ async def serve(
             await node.wait_stopped()
             tasks.cancel_scope.cancel()
     except Exception as error:
-        # The configuration itself was good: what is wrong is this computer, as an address in use.
+        # The settings were already validated, so a ConfigError here means a problem with this host,
+        # such as an address in use.
         for leaf in leaves(error):
             if isinstance(leaf, ConfigError) and not isinstance(leaf, MachineMissing):
                 raise CannotStart(str(leaf)) from error
@@ -391,7 +394,7 @@ def _tell_way_out(
     config_file: str | None,
     error: BaseException,
 ) -> None:
-    """Where the program itself has failed, say how to find out whether an entry is the cause."""
+    """After an internal error, log the command that finds out whether a log entry caused it."""
     from folkmoot.core.state.machine_faults import Outvoted
 
     failure, is_told = failure_of(error), any(isinstance(one, Outvoted) for one in leaves(error))
@@ -411,7 +414,7 @@ async def _shown(node: Node) -> AsyncIterator[None]:
     import anyio
 
     if not sys.stderr.isatty():
-        yield  # the log says it
+        yield  # progress is logged instead
         return
     logging.getLogger("folkmoot.progress").disabled = True
     async with anyio.create_task_group() as tasks:

@@ -87,14 +87,21 @@ def _machine_warning(config: NodeConfig, registry: Registry) -> str:
 
 
 def _other_members(config: NodeConfig) -> list[str]:
-    """Omit this member: if it is running, it has reloaded the certificate and accepts it."""
+    """Return the client addresses of the other members, including the --join addresses.
+
+    This member is omitted: if it is running, it has reloaded the certificate under test, so its
+    acceptance would prove nothing.
+    """
     found = [one.client_address for one in config.members]
     found += [one.strip() for one in config.join.addresses.split(",") if one]
     return [one for one in found if one != config.member().client_address]
 
 
 def _running_server(config: NodeConfig) -> list[str]:
-    """Without other members, only this server can judge a certificate that is not installed yet."""
+    """Return a list with this server's client address if it is running, or else an empty list.
+
+    Without other members, only this server can verify a certificate that is not installed yet.
+    """
     return [config.member().client_address] if holder_of(Path(config.data_dir or "")) else []
 
 

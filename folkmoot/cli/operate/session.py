@@ -1,4 +1,4 @@
-"""`session show` and `session end`: what one session owns, and an end to it."""
+"""`session show` and `session end`: inspect or end one client session."""
 
 from __future__ import annotations
 
@@ -55,7 +55,8 @@ def show(options: Options, session_id: int) -> int:
             member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
         )
         found: Mapping[str, Any] | None
-        if rows and rows[0]["session_id"] == session_id:  # it answers with the next one
+        # If the session does not exist, the server returns the one with the next higher ID.
+        if rows and rows[0]["session_id"] == session_id:
             found = (await request_rates(options, view)).added_to(rows[0])
         else:
             found = await ask_lease(options, member, session_id)
@@ -88,7 +89,8 @@ def end(options: Options, session_id: int) -> int:
     from folkmoot.core.types import OPERATOR_SUFFIX
 
     async def use(cluster: Cluster) -> int:
-        if session_id == cluster.client.session_id:  # there was none when it was typed
+        # This command's own session got that ID, so it did not exist when the user typed it.
+        if session_id == cluster.client.session_id:
             raise _absent(session_id)
         text = (
             f"ended session {session_id}: its locks will be released after its timeout or, with "
@@ -121,7 +123,7 @@ def end(options: Options, session_id: int) -> int:
 
 
 async def best_member(options: Options) -> MemberView:
-    """Return the leader, or else any member. Opens no session, which a cluster may not grant."""
+    """Return the leader, or else a running member. Works even if no session can be opened."""
     from folkmoot.cli.common.members import find_leader
 
     return _best_of(options, await find_leader(options))

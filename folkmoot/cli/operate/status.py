@@ -1,4 +1,4 @@
-"""`folkmoot status`: how each member is, once or again and again."""
+"""`folkmoot status`: show the state of each member, once or continuously, or list the sessions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from folkmoot.views.members import ClusterView, MemberView
 
 ASK_TIMEOUT_S = 1.0
-"""Without --timeout, a member that has not responded by then is shown as down."""
+"""Without --timeout, how long a member has to respond before it is shown as down."""
 
 COLUMNS = {
     "node": "node",
@@ -38,7 +38,7 @@ COLUMNS = {
     "catching_up": "catching up",
 }
 _EXPENDABLE = ("applied_index", "term", "uptime", "clients", "commit_index", "free", "lag")
-"""What a narrow terminal does without, the first ones first."""
+"""The columns that a narrow terminal omits, in the order in which they are dropped."""
 _RIGHT = ("node", "term", "commit_index", "applied_index", "lag", "clients", "uptime", "free")
 _COLOUR = {
     "leader": "bold green",
@@ -143,7 +143,7 @@ async def show_members(options: Options) -> int:
     if (root := shared_path(options.url)) is not None:
         from folkmoot.cli.common.shared_directory import describe_server, keep_serving
 
-        await describe_server(root, options.timeout)  # raises if the directory is closed
+        await describe_server(root, options.timeout)  # raises if no process has the directory open
         await keep_serving(root)  # may replace the server of an older release
         server = await describe_server(root, options.timeout)
     view = await _look(options)
@@ -170,7 +170,7 @@ def _show_processes(options: Options, shared: Mapping[str, Any]) -> None:
 
 
 async def watch_members(options: Options, interval_s: float) -> int:
-    """Print the members again and again; on a terminal in place."""
+    """Print the members every `interval_s` seconds. A terminal is redrawn in place."""
     import anyio
 
     out = options.out
@@ -196,7 +196,7 @@ async def watch_members(options: Options, interval_s: float) -> int:
 async def _sessions(
     options: Options, view: ClusterView, first: list[int] | None = None
 ) -> tuple[MemberView, list[dict[str, object]]]:
-    """Return the sessions that the leader knows, or else the first server that answers.
+    """Return the leader, or else the first running member, and the sessions that it lists.
 
     The sessions with the IDs in `first` come first.
     """
@@ -236,7 +236,9 @@ async def show_sessions(options: Options, *, by_rate: bool = False) -> int:
         "writes_per_s": "writes/s",
         "reads_per_s": "reads/s",
     }
-    if options.out.is_terminal:  # a narrow one leaves out the last columns; scripts count them
+    # Put the important columns first, because a narrow terminal drops the last ones. Piped output
+    # keeps its order, because scripts read columns by position.
+    if options.out.is_terminal:
         leading = "session_id", "identity", "name", "writes_per_s", "reads_per_s"
         columns = {key: columns[key] for key in leading} | columns
     numbers = set(columns) - {"identity", "name", "origin"}
@@ -254,7 +256,7 @@ async def _look(options: Options) -> ClusterView:
 
 
 class Rate:
-    """Commits per second, between one look and the next."""
+    """Computes commits per second from successive cluster views."""
 
     def __init__(self) -> None:
         self._before: tuple[float, int] | None = None
@@ -284,7 +286,7 @@ def rows(view: ClusterView) -> list[dict[str, object]]:
 def render(
     view: ClusterView, commits_per_s: float | None = None, *, with_trouble: bool = True
 ) -> RenderableType:
-    """The members for a terminal: one line on the whole, then a table."""
+    """Render the cluster for a terminal: a summary line, a member table, and any snapshot bars."""
     from rich.console import Group
     from rich.text import Text
 
@@ -317,7 +319,11 @@ def render(
 
 
 def _headline(view: ClusterView) -> tuple[str, str]:
-    """Return the cluster's health and its style. `health` omits a shortage that stops no write."""
+    """Return the text and style for the cluster's health.
+
+    A member's disk or memory shortage replaces "healthy", because `view.health` ignores shortages
+    that do not block writes.
+    """
     short = [f"{one.shortage} on node {one.node_id}" for one in view.members if one.shortage]
     if short and view.health == "healthy":
         return ", ".join(short), "bold yellow"
@@ -331,7 +337,8 @@ def _table(view: ClusterView, with_trouble: bool) -> RenderableType:
 
     found = rows(view)
     troubled = with_trouble and any(row["trouble"] for row in found)
-    left_out = {"catching_up"} if troubled else {"catching_up", "trouble"}  # that has bars
+    # Catch-up progress is shown as bars below the table, instead of as a column.
+    left_out = {"catching_up"} if troubled else {"catching_up", "trouble"}
     columns = {key: title for key, title in COLUMNS.items() if key not in left_out}
 
     def cell(row: Mapping[str, Any], key: str) -> Text:

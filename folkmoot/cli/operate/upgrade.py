@@ -76,7 +76,8 @@ async def _ready_leader(options: Options) -> tuple[MemberView, Mapping[str, Any]
     view = await find_leader(options)
     if view.leader is None:
         raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
-    if lacks_newest_level(version := view.best["version"]):  # its report ends at its own level
+    # An older leader's upgrade report covers only the feature levels that its release knows.
+    if lacks_newest_level(version := view.best["version"]):
         obstacle = f"member {view.leader.node_id} runs {version}: upgrade it"
     else:
         obstacle = view.best["upgrade"]["obstacle"]

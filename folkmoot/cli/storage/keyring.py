@@ -59,7 +59,7 @@ def rotate(options: Options, file: Path) -> None:
     """
     from folkmoot.core.storage.keyring import Keyring
 
-    Keyring.load(str(file))  # refuses what is no keyring
+    Keyring.load(str(file))  # raises if the file is not a keyring
     with _alone_with(file):
         _add_key(options, file, file.read_bytes().rstrip() + b"\n")
     options.notice(
@@ -129,7 +129,7 @@ async def _status(options: Options, wanted: str, known: Collection[str], *, wait
 
 
 def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
-    """Say why the cluster may need another key than this, or has plain data; empty if neither."""
+    """Return why some data may not be encrypted with the key `wanted`, or "" if all of it is."""
     for one in view.members:
         if one.status is None:
             return f"member {one.node_id} does not answer, and may need any key: start it"
@@ -164,7 +164,7 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
 
 @contextlib.contextmanager
 def _alone_with(file: Path) -> Iterator[None]:
-    """Keep other commands from the keyring: of two keys added at once, one would be lost."""
+    """Lock the keyring's directory, because concurrent updates would lose one of the new keys."""
     folder = file.resolve().parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     handle = disk.open_directory(folder)

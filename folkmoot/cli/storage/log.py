@@ -1,8 +1,8 @@
-"""`folkmoot log`: a member's data directory, offline.
+"""`folkmoot log`: commands that work directly on a member's data directory.
 
-`inspect` and `verify` neither write, nor take the directory's LOCK, so they may look at the
-directory of a running server too; that is told then. `check` and `quarantine` are for a server that
-cannot start, and take it. `check` and `replay` read a copy if the server is running.
+`inspect` and `verify` neither write nor take the directory's LOCK, so they also work while the
+server runs, and print a notice in that case. `check` and `quarantine` take the lock when they
+examine a server that cannot start. `check` and `replay` read a copy if the server is running.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ ASKING = (
     "group",
     "registry",
 )
-"""The commands that `replay` can answer."""
+"""The commands that `log replay` can run against a replayed state."""
 _RIGHT = {*SEGMENT_COLUMNS, *FILE_COLUMNS, "offset"} - {"segment", "file", "sealed"}
 
 
@@ -266,7 +266,7 @@ def quarantine(options: Options, directory: Path, index: int, resource: int, cal
 
 
 def _show_fault(options: Options, directory: Path, result: TrialResult) -> None:
-    """Say what was found, and what to do."""
+    """Print the fault that `log check` found, and the next step to take."""
     from folkmoot.cli.common.invocation import typed
     from folkmoot.cli.storage.log_entries import for_display
     from folkmoot.cli.storage.log_quarantine import command_line
@@ -312,7 +312,7 @@ def _exit_code(found: Examination) -> int:
 
 
 def _examined(options: Options, directory: Path) -> tuple[Examination, DirectoryFiles]:
-    """Read all of it. Raises UsageError for what is no data directory."""
+    """Read and verify a data directory. Raises UsageError if the path is not one."""
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.core.errors import UsageError
     from folkmoot.core.storage.disk.files import DirectoryFiles
@@ -334,7 +334,10 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
 
 
 def holder_of(directory: Path) -> str:
-    """Say which process has the directory, if one on this machine seems to; LOCK is not touched."""
+    """Return the LOCK file's text if it names a running process on this host, or else "".
+
+    This only reads the file, and does not take the lock.
+    """
     try:
         text = (directory / layout.LOCK).read_text(errors="replace").strip()
         _, pid, _, host, *_ = text.split()
@@ -466,7 +469,7 @@ def _finding_rows(found: Examination) -> list[dict[str, object]]:
 
 
 def _tell_findings(options: Options, findings: list[Finding]) -> None:
-    """Tell what a listing has no place for. Raises StorageCorrupt where anything is damaged."""
+    """Print repairable findings as notices. Raises StorageCorrupt if any finding is damage."""
     from folkmoot.core.errors import StorageCorrupt
 
     texts = {one: f"{one.file} at offset {one.offset}: {one.what}" for one in findings}

@@ -1,7 +1,8 @@
-"""`folkmoot log check`: runs a trial, and finds the entry at which it fails.
+"""`folkmoot log check`: replays a log in a subprocess, and finds the entry at which it fails.
 
-A trial that crashes or is killed reveals only the batch that it was applying. A second trial then
-applies that batch one entry at a time, and reports each entry first.
+Such a replay is called a trial. A trial that crashes or is killed reveals only the batch that it
+was applying. A second trial then applies that batch one entry at a time, and reports each entry
+first.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from folkmoot.system.processes import ending
 
 
 def check_log(options: Options, directory: Path, machines: Sequence[str]) -> TrialResult:
-    """Run a trial, and a second one if the first dies in the log without a verdict."""
+    """Replay the log in a subprocess. If that dies in a batch, replay again to find the entry."""
     request = TrialRequest(options.load().node, machines, directory)
     first = _run(options, request)
     if first.is_finished or not first.batch:

@@ -1,4 +1,4 @@
-"""The batches of a log, one line for each group in them: for `folkmoot log inspect --entries`."""
+"""Lists a log for `folkmoot log inspect --entries`, one line per group of entries in a batch."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ COLUMNS = ("index", "term", "log_time", "kind", "count", "session", "operations"
 def show_entries(
     options: Options, files: DirectoryFiles, found: Examination, first: int, *, values: bool
 ) -> None:
-    """Print the groups of all batches that end at or behind `first`, as far as they verify.
+    """Print the entry groups of every intact batch that ends at or after the index `first`.
 
-    One line each: index of its first entry, term, log time, kind, count, session, operations.
+    Each group is one line: first index, term, log time, kind, count, session and operations.
     """
     for batch in _batches(options, files, found, first):
         for row in group_rows(batch, values=values):
@@ -55,7 +55,10 @@ def _batches(
 def _read_listed(
     files: DirectoryFiles, found: Examination, first: int
 ) -> list[tuple[float, Iterator[Batch]]]:
-    """Read the segments at once, before a server removes them. Each comes with its first index."""
+    """Return each segment's first index and batches.
+
+    The files are read immediately, before a running server can delete them.
+    """
     listed: list[tuple[float, Iterator[Batch]]] = []
     for segment in filter(None, (one.segment for one in found.segments)):
         with suppress(StorageError):
@@ -82,7 +85,7 @@ def _batches_of(files: DirectoryFiles, segment: Segment, first: int) -> Iterator
 
 
 def shortened(text: str) -> str:
-    """Cut a text that is too long to be read."""
+    """Truncate text to `ARGUMENTS_MAX` characters, noting its full length if it was longer."""
     return text if len(text) <= ARGUMENTS_MAX else f"{text[:ARGUMENTS_MAX]}... ({len(text)} in all)"
 
 

@@ -1,8 +1,8 @@
-"""`folkmoot log quarantine`: a resource marked as broken on a member whose server cannot start.
+"""`folkmoot log quarantine`: mark a resource as broken on a member whose server cannot start.
 
-What is marked is one call of a machine: entry, resource and what was called. `folkmoot log check`
-says it, as the very line to run on each member: they must all mark the same, in the same words. A
-server that starts heeds the mark: it does not make the call, and breaks the resource there.
+A mark identifies one state machine call by log index, resource ID and call name. All members must
+get identical marks, so `folkmoot log check` prints the exact command to run on each. At its next
+start, the server skips the marked call, and treats the resource as broken from that entry on.
 """
 
 from __future__ import annotations
@@ -31,16 +31,17 @@ _COPY = "copy the line that `folkmoot log check` has printed"
 
 
 def command_line(directory: str, index: int, resource_id: int, call: str) -> str:
-    """Say what to type to mark a call. That of a command, "'set'", is typed as its name alone."""
+    """Return the shell command that quarantines a call. A name such as "'set'" loses its quotes."""
     name = call.strip("'")
     word = name if _WORD.fullmatch(name) else shlex.quote(call)
     return f"folkmoot log quarantine {shlex.quote(directory)} {index} {resource_id} {word}"
 
 
 def quarantine(options: Options, directory: Path, index: int, resource_id: int, call: str) -> bool:
-    """Mark what was typed; say whether it was not marked yet.
+    """Record the call as a known fault in `directory`. Return False if it was already recorded.
 
-    Raises DirectoryLocked where the server runs, UsageError where the log has another entry there.
+    Raises DirectoryLocked if the server is running, and UsageError if the log entry at `index` does
+    not match the call.
     """
     if _WORD.fullmatch(call):
         call = repr(call)
@@ -61,7 +62,10 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
 
 
 def _check(member: StoppedMember, fault: Fault) -> None:
-    """Compare a command with the entry, if the log has it: a slip would break another resource."""
+    """Check a marked command against its log entry, if this member's log still has the entry.
+
+    Raises UsageError on a mismatch, because a typing error could break the wrong resource.
+    """
     store, index = member.store, fault.index
     is_here = store.start.index < index <= store.last_index
     if not (is_here and fault.is_command):
@@ -72,7 +76,7 @@ def _check(member: StoppedMember, fault: Fault) -> None:
         raise UsageError(f"entry {index} is not a command ({row['kind']}); {_COPY}")
     reference, name, *_ = operation
     if name == TOGETHER:
-        return  # a command behind it may have failed when it was tried
+        return  # the failed call may be the dry run of a later command in this transaction
     other = type(reference) is int and reference != fault.resource_id
     if repr(name) != fault.call or other:
         raise UsageError(f"entry {index} is {name!r} of {reference}; {_COPY}")

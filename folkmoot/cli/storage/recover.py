@@ -236,7 +236,8 @@ async def _probe(address: str, cluster_ids: set[str], timeout_s: float) -> str:
         return ""
     try:
         status = await ask(address, "status", timeout_s=timeout_s)
-    except (ConnectionLost, RemoteProtocolError) as error:  # it is slow, or TLS is set up wrongly
+    except (ConnectionLost, RemoteProtocolError) as error:
+        # The server is slow, or TLS is misconfigured.
         return f"something listens, and {error}"
     is_old = status["cluster_id"] in cluster_ids
     if is_old and status["leader"]:

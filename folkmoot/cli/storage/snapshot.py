@@ -293,7 +293,8 @@ def restore(
             f"a restore creates a directory, and does not use the URL {options.url}: pass "
             f"--embedded --data-dir {shlex.quote(root)}"
         ) from None
-    if config.is_embedded and config.data_dir:  # not assumed: --config may have been forgotten
+    # Do not assume --embedded, because the user may have forgotten --config.
+    if config.is_embedded and config.data_dir:
         raise ConfigError(
             "no members are configured: pass the server's --config, --member or --address. For "
             "folkmoot.open(DIR), shared://DIR or `folkmoot server --data-dir DIR`, pass --embedded"

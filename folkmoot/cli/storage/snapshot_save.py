@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
 POLL_S = 0.05
 SAY_AFTER_S = 2.0
-"""A compaction that takes longer is told."""
+"""How long to wait for the server's compaction before printing a notice."""
 _WINDOW = 4
-"""So many chunks are asked for and not here yet."""
+"""The maximum number of chunk requests in flight."""
 
 
 # -- from a running cluster ------------------------------------------------------------------------
@@ -77,7 +77,7 @@ async def _save_once(
 
 
 async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
-    """Wait for a member that leads: the cluster may be starting, or electing."""
+    """Wait up to --timeout for a leader, since the cluster may be starting or in an election."""
     ends_at, is_said = anyio.current_time() + options.timeout, False
     while True:
         try:
@@ -102,7 +102,7 @@ def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> Backu
 
 
 async def _prepared(options: Options, talk: Conversation) -> dict[str, Any]:
-    """Have the server compact up to what is acknowledged now; return its table and keys."""
+    """Wait for a snapshot that covers all acknowledged writes. Return its file table and keys."""
     index = await talk.index_now()
     say_at: float = anyio.current_time() + SAY_AFTER_S
     while True:
@@ -116,7 +116,7 @@ async def _prepared(options: Options, talk: Conversation) -> dict[str, Any]:
 
 
 async def _chunks(talk: Conversation, writer: BackupWriter) -> AsyncIterator[tuple[int, bytes]]:
-    """Ask for all bytes, some ahead; yield them in order as (file number, bytes)."""
+    """Download the snapshot with pipelined requests, yielding (file number, bytes) in order."""
     asked: list[tuple[int, int]] = []
     for number, offset, size_bytes in _places(writer):
         if len(asked) >= _WINDOW:
@@ -134,7 +134,7 @@ def _places(writer: BackupWriter) -> Iterator[tuple[int, int, int]]:
 
 
 async def _chunk(talk: Conversation, number: int, size_bytes: int) -> tuple[int, bytes]:
-    data = await talk.answer(timeout_s=SILENCE_S)  # the server may be slow on purpose
+    data = await talk.answer(timeout_s=SILENCE_S)  # the server may be throttling the transfer
     if type(data) is not bytes or len(data) != size_bytes:
         raise RemoteProtocolError(
             f"{talk.address} did not send the expected {size_bytes} bytes of file {number}"
