@@ -270,8 +270,8 @@ class AdminApp:
         if identity := scope.get(IDENTITY):
             ends_at = scope.get(CERTIFICATE_ENDS_AT, math.inf)
             return Caller(identity, origin, certificate_ends_at=ends_at)
-        said = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
-        scheme, _, token = said.partition(" ")
+        header = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
+        scheme, _, token = header.partition(" ")
         # Reject a missing token here, so that the error does not depend on having a leader.
         if scheme.lower() != "bearer" or not token.strip():
             raise PermissionDenied("show a certificate, or a token of `folkmoot token issue NAME`")

@@ -62,7 +62,7 @@ request heads, the connections take this pause one at a time.
 """
 _LINGER_S = 1.0
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
-_FOR_TOOLS = "/metrics", "/health/"
+_MONITORING_PATHS = "/metrics", "/health/"
 """Paths that skip the Host check, unless the port is on loopback. Monitoring tools reach them under
 arbitrary host names, and by default they reveal no resource or client names.
 """
@@ -231,7 +231,7 @@ class HttpServer:
                 exchange.send
             )
             return
-        is_unguarded = self._credentials is None and not scope["path"].startswith(_FOR_TOOLS)
+        is_unguarded = self._credentials is None and not scope["path"].startswith(_MONITORING_PATHS)
         if (self._is_for_this_machine or is_unguarded) and self._is_by_foreign_name(scope):
             await Response(FOREIGN_HOST, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
         else:

@@ -61,7 +61,7 @@ MEMBER_TIMEOUT_S = 0.7
 FRESH_S = 0.5
 """How long the members' status responses are cached and shared between viewers."""
 _IDLE = [0.0, 0.0, 0.0]
-_NO_FACTS = frozenset({"time", "value", "low", "high"})
+_HIDDEN_FACTS = frozenset({"time", "value", "low", "high"})
 _WAITED_FOR = frozenset({"latch", "barrier", "double_barrier", "counter"})
 
 Answer = Mapping[str, Any] | FolkmootError
@@ -96,7 +96,7 @@ def _body_fields(body: bytes) -> dict[str, str]:
     raise UsageError("the request body must be a JSON object of Unicode strings and integers")
 
 
-_BY_RIGHTS = ("differing", "storage", *UNNAMED)
+_VIEWER_FIELDS = ("differing", "storage", *UNNAMED)
 """Status fields that depend on the viewer's permissions (see `AccessControl.censored`), so their
 cached values must not be shown to another viewer.
 """
@@ -126,7 +126,7 @@ class Members:
             seen["limits"] = []
         # This server's cached status was filtered for an earlier viewer's permissions.
         if isinstance(kept := self._answers[""], Mapping):
-            self._answers[""] = {**kept, **{key: own[key] for key in _BY_RIGHTS}}
+            self._answers[""] = {**kept, **{key: own[key] for key in _VIEWER_FIELDS}}
         answers = [
             (address, {**one, **seen} if isinstance(one, Mapping) else one)
             for address, one in self._answers.items()
@@ -148,7 +148,7 @@ class Members:
         leader.
         """
         passed = int(now // SLOT_S - max(self._asked_at, now - SLOTS * SLOT_S) // SLOT_S)
-        told = {
+        report = {
             one["node_id"]: one["history"]
             for one in self._answers.values()
             if isinstance(one, Mapping)
@@ -156,7 +156,7 @@ class Members:
         older = {at: [_IDLE] * passed + slots for at, slots in self._histories.items() if slots}
         self._histories, self._asked_at = {}, now
         for member in members:
-            fresh = told.get(member, [])
+            fresh = report.get(member, [])
             self._histories[member] = fresh + older.get(member, [])[len(fresh) : SLOTS]
 
 
@@ -167,10 +167,10 @@ async def _ask_others(server: Server, own: Mapping[str, Any]) -> dict[str, Answe
         answers[address] = ConnectionLost(f"no answer within {MEMBER_TIMEOUT_S:g} s")
         with anyio.move_on_after(MEMBER_TIMEOUT_S):
             try:
-                said = await ask_server(
+                response = await ask_server(
                     server.transport, address, ["history"], server.replica.cluster_id
                 )
-                answers[address] = said.result
+                answers[address] = response.result
             except FolkmootError as error:
                 answers[address] = error
 
@@ -205,15 +205,15 @@ def _history(histories: list[list[list[float]]]) -> list[list[float]]:
 async def overview(talk: Conversation, given: Parameters) -> object:
     """List a page of resources, and the latest lost grants, whose locks may no longer be listed."""
     found = await resources(talk, given)
-    lately = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.recently_lost))
-    names = [name for name in lately if talk.may("read", name)][:LOSSES_MAX]
+    recently_lost = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.recently_lost))
+    names = [name for name in recently_lost if talk.may("read", name)][:LOSSES_MAX]
     losses = [_last_loss(explanation(name, await talk.ask("explain", name))) for name in names]
     return found | {"losses": [one for one in losses if one]}
 
 
-def _last_loss(told: Explanation) -> dict[str, object] | None:
-    losses = [one for one in told.happenings if one.what in LOSSES and one.token]
-    return {"name": told.name, **attrs.asdict(losses[-1])} if losses else None
+def _last_loss(report: Explanation) -> dict[str, object] | None:
+    losses = [one for one in report.happenings if one.what in LOSSES and one.token]
+    return {"name": report.name, **attrs.asdict(losses[-1])} if losses else None
 
 
 async def resources(talk: Conversation, given: Parameters) -> dict[str, object]:
@@ -243,7 +243,7 @@ async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[A
 async def resource(talk: Conversation, given: Parameters) -> object:
     """Return the details and recent events for a name, even if its resource no longer exists."""
     name = given.text("name")
-    told = explanation(name, await talk.ask("explain", name))
+    report = explanation(name, await talk.ask("explain", name))
     row = await talk.read(DIRECTORY, "find", name)
     found = row and await _described(talk, row, PARTIES_MAX)
     if found and found["type"] == "queue" and not found["trouble"]:
@@ -252,9 +252,9 @@ async def resource(talk: Conversation, given: Parameters) -> object:
     return {
         "resource": found,
         "may_operate": talk.may("admin", name),
-        "loss": _last_loss(told),
-        "known_since": told.since,
-        "happenings": [attrs.asdict(one) for one in reversed(told.happenings)],
+        "loss": _last_loss(report),
+        "known_since": report.since,
+        "happenings": [attrs.asdict(one) for one in reversed(report.happenings)],
     }
 
 
@@ -340,7 +340,7 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     if not isinstance(answer, dict):
         return found
     numbers = ((str(key)[:40], value) for key, value in answer.items() if type(value) is int)
-    facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _NO_FACTS}
+    facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _HIDDEN_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
     found |= {"facts": facts} | _parties(
         kind, answer, talk.server.replica.local.estimated_log_time(), most

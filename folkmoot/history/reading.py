@@ -51,8 +51,8 @@ class _Cluster:
         for call in directory.effective("take_over"):
             call.session.took_over_at = min(call.session.took_over_at, call.index)
         for call in directory.effective("delete"):
-            is_put_off = type(call.output) is int
-            if not is_put_off and (resource := self.by_id.get(call.arg(0))):
+            is_deferred = type(call.output) is int
+            if not is_deferred and (resource := self.by_id.get(call.arg(0))):
                 resource.calls.append(attrs.evolve(call, name=DELETED, args=()))
         for call, resource_id, token in self.fenced:
             if call.is_answered and not call.error and (resource := self.by_id.get(resource_id)):
@@ -112,9 +112,9 @@ class _Cluster:
         Transactions are atomic, so such a read must have seen all of the transaction's commands.
         """
         calls = [call for resource in self.resources.values() for call in resource.calls]
-        goes_on = {call.index - 1 for call in calls if call.step > 1 and not call.error}
+        mid_transaction = {call.index - 1 for call in calls if call.step > 1 and not call.error}
         for call in calls:
-            while call.is_read and call.index in goes_on:
+            while call.is_read and call.index in mid_transaction:
                 call.index += 1
 
 

@@ -94,7 +94,7 @@ class Bridge:
         """
         call = _Call(partial(self._perform, function, self.timeout_s, around))
 
-        async def give_back() -> None:
+        async def undo_when_done() -> None:
             if undo is None:
                 return
             call.thread.undoing += 1
@@ -105,7 +105,7 @@ class Bridge:
             finally:
                 call.thread.undoing -= 1
 
-        return await call.result(give_back)
+        return await call.result(undo_when_done)
 
     async def wait(self, function: Callable[[Cluster], Awaitable[R]]) -> R:
         """Await the function without a timeout. It is cancelled with the caller."""

@@ -233,7 +233,7 @@ class _Runs:
 
     def __init__(self, last: folkmoot.sync.Map[float]) -> None:
         self._last = last
-        self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
+        self._leadership: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
         """The current term, with the run times that earlier leaders recorded. This leader's own
         runs are not added, because two jobs with the same key would then suppress each other.
         """
@@ -246,7 +246,7 @@ class _Runs:
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """Begin a term as leader, and load the runs that earlier leaders recorded."""
         before = dict(self._last.items())
-        self._reign = term, before
+        self._leadership = term, before
         now = datetime.now(UTC).timestamp()  # noqa: TID251 - APScheduler uses the wall clock
         if problem := describe_future_runs(self._last.name, before, now):
             logger.error("%s. In a persistent job store, also reschedule the jobs", problem)
@@ -280,11 +280,11 @@ class _Runs:
 
         The claim is a fenced write, so this raises if this process is not the leader.
         """
-        if self._reign is None:
+        if self._leadership is None:
             raise NotHeld("this scheduler was resumed, and its process does not lead")
         if _is_exiting():
             raise NotHeld("this process is exiting, and leaves it to the next leader")
-        term, before = self._reign
+        term, before = self._leadership
         claimed = [(job, self._times(job, now, before, is_requested)) for job in jobs]
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
             late_s = max((job.misfire_grace_time or KEPT_S) + spread_s(job) for job in jobs)

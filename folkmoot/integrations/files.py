@@ -19,20 +19,20 @@ from folkmoot.system import disk, locks, ownership
 from folkmoot.system.processes import at_fork
 
 _DIGITS = 20
-_MARKS: set[int] = set()
+_TOKEN_FILES: set[int] = set()
 """The descriptors of the token files that this process has locked, or is about to lock."""
 
 
-def _close_marks() -> None:
+def _close_token_files() -> None:
     """Close the token files in a forked child.
 
     Otherwise the child's descriptors would keep the locks if the parent were killed.
     """
-    while _MARKS:
-        os.close(_MARKS.pop())
+    while _TOKEN_FILES:
+        os.close(_TOKEN_FILES.pop())
 
 
-at_fork(after_in_child=_close_marks)
+at_fork(after_in_child=_close_token_files)
 
 
 def write(path: Path, data: bytes, grant: Fence | int) -> None:
@@ -53,26 +53,26 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
     """
     token, path = token_of(grant), path.resolve()
     flags = os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW
-    mark = disk.open_file(path.with_name(f".{path.name}.token"), flags, 0o666)
+    token_file = disk.open_file(path.with_name(f".{path.name}.token"), flags, 0o666)
     try:
-        _MARKS.add(mark)
-        locks.lock(mark)
+        _TOKEN_FILES.add(token_file)
+        locks.lock(token_file)
         # The token has a fixed width and is overwritten in one write, so a crash leaves either the
         # old token or the new one. A shorter file means that no data has been written yet.
-        known = disk.read_at(mark, _DIGITS, 0)
+        known = disk.read_at(token_file, _DIGITS, 0)
         greatest = int(known) if len(known) == _DIGITS else 0
         if token < greatest:
             raise Fenced(f"{path}: token {greatest} has written it, above {token}")
-        disk.write_at(mark, f"{token:0{_DIGITS}d}".encode(), 0)
+        disk.write_at(token_file, f"{token:0{_DIGITS}d}".encode(), 0)
         # Persist the token first, so that lower tokens stay fenced even if this write fails.
-        disk.sync(mark)
+        disk.sync(token_file)
         _replace(path, data)
     finally:
-        _MARKS.discard(mark)
+        _TOKEN_FILES.discard(token_file)
         try:
-            locks.unlock(mark)  # closing does not unlock while a fork has a copy
+            locks.unlock(token_file)  # closing does not unlock while a fork has a copy
         finally:
-            os.close(mark)
+            os.close(token_file)
 
 
 def _replace(path: Path, data: bytes) -> None:

@@ -31,14 +31,14 @@ TABLE = (
 """The DDL for a migration. The comments make MySQL's table case-sensitive and transactional."""
 # MySQL's row count excludes unchanged rows. Incrementing `writes` makes the row count even if its
 # token stays the same.
-_RAISE = (
+_UPDATE = (
     "UPDATE folkmoot_fences SET token = {}, writes = writes + 1 WHERE name = {} AND token <= {}"
 )
-_BEGIN = (
+_INSERT = (
     "INSERT INTO folkmoot_fences (name, token, writes) SELECT {}, {}, 1 "
     "WHERE NOT EXISTS (SELECT 1 FROM folkmoot_fences WHERE name = {})"
 )
-_BEGIN_ON_MYSQL = (
+_INSERT_ON_MYSQL = (
     "INSERT INTO folkmoot_fences (name, token, writes) VALUES ({}, {}, 0) "
     "ON DUPLICATE KEY UPDATE writes = writes"
 )
@@ -105,7 +105,7 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
 def _check_token(connection: Any, name: str, token: int) -> None:
     if _is_mysql(connection):
         _lock_on_mysql(connection, name, token)
-    update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
+    update, insert = (_UPDATE, token, name, token), (_INSERT, name, token, name)
     # The update is repeated in case a holder with a lower token has just inserted the row.
     for statement in (update, insert, update):
         rows = _execute(connection, *statement).rowcount
@@ -114,7 +114,7 @@ def _check_token(connection: Any, name: str, token: int) -> None:
         if rows:
             break
     else:
-        raise _too_late(connection, name, token)
+        raise _fenced_error(connection, name, token)
     if not _is_in_transaction(connection):
         raise UsageError(
             f"{name!r}: {connection!r} commits each statement by itself: fence() protects what is "
@@ -122,7 +122,7 @@ def _check_token(connection: Any, name: str, token: int) -> None:
         )
 
 
-def _too_late(connection: Any, name: str, token: int) -> Fenced:
+def _fenced_error(connection: Any, name: str, token: int) -> Fenced:
     latest = f"{_GREATEST} FOR UPDATE" if _is_mysql(connection) else _GREATEST
     greater = "a greater token"
     # The token only improves the message, and a custom row factory may break this lookup.
@@ -137,7 +137,7 @@ def _too_late(connection: Any, name: str, token: int) -> Fenced:
 def _lock_on_mysql(connection: Any, name: str, token: int) -> None:
     """Lock the row, and make sure that this transaction sees what the last holder has written."""
     # Insert first: an UPDATE that finds no row takes a gap lock, which blocks neighbouring names.
-    _execute(connection, _BEGIN_ON_MYSQL, name, token)
+    _execute(connection, _INSERT_ON_MYSQL, name, token)
     # Under REPEATABLE READ, plain reads use the snapshot from the transaction's first read. If a
     # locking read returns something else, that snapshot is stale.
     latest = _execute(connection, f"{_WRITES} FOR UPDATE", name, token).fetchall()
@@ -162,7 +162,7 @@ def _connection_of(connection: Any) -> Any:
         from sqlalchemy import text
 
         # A Session may choose its database by the statement.
-        return connection.connection(bind_arguments={"clause": text(_RAISE)})
+        return connection.connection(bind_arguments={"clause": text(_UPDATE)})
     return connection
 
 

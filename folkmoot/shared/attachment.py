@@ -139,7 +139,7 @@ class Attachment:
                     _warn_once(layout.root, str(error))
                     may_upgrade = False
 
-    async def _launch(self, mode: Mode, is_under_way: Callable[[], bool]) -> bool:
+    async def _launch(self, mode: Mode, is_launched: Callable[[], bool]) -> bool:
         """Launch a server, unless another client does. Return whether this one did."""
         last, spawn = self._last_server, self.layout.spawn
         # Clients with all the machines of the previous server, and its release, go first.
@@ -147,7 +147,7 @@ class Attachment:
         now = real_time.deadline_clock()
         deadline = now() + SPAWN_WAIT_S * random.SystemRandom().uniform(1, 2)
         try:
-            while not is_under_way():
+            while not is_launched():
                 if now() >= deadline or (not defers and spawn.try_acquire()):
                     check_not_replaced(self.layout.root)
                     return await self._run(mode)

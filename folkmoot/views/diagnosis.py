@@ -31,7 +31,7 @@ _REPLAY_ADVICE = (
     "difference is harmless, such as a new field, this warning ends with the next compaction. "
     "Otherwise go back to the previous code now."
 )
-_FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
+_EPHEMERAL = frozenset({"tmpfs", "ramfs", "overlay"})
 
 
 class Finding(NamedTuple):
@@ -202,11 +202,11 @@ def of_file_system(kind: str) -> Finding:
     """Warn if the data directory's file system is not persistent, or has unreliable locks."""
     why = (
         "Its files are lost with the host or container"
-        if kind in _FORGETFUL
+        if kind in _EPHEMERAL
         else "It may lose locks"
     )
     advice = f"{why}: put data_dir on a local disk or a block volume."
-    return judged("file system", kind, advice, warns=kind in _FORGETFUL | DOUBTFUL)
+    return judged("file system", kind, advice, warns=kind in _EPHEMERAL | DOUBTFUL)
 
 
 def of_certificate(left_s: float) -> Finding:

@@ -53,10 +53,10 @@ def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:
 
     if type_name == "election":
         leader = answer["leader"]
-        reigns = [] if leader is None else [leader]
+        leaders = [] if leader is None else [leader]
         holders = [
             party(client, session, since, token, number)
-            for token, _, since, session, client, number in reigns
+            for token, _, since, session, client, number in leaders
         ]
         waiters = [
             party(client, session, since, 0, number)

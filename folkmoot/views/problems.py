@@ -159,8 +159,8 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
     """Yield the problems that have no threshold in `MEASURES`, such as a missing leader."""
     up = [one for one in view.members if one.status]
     if view.leader is None:
-        said = view.best["leader"]
-        text = f"the leader, member {said}, does not answer" if said else "no leader"
+        leader_id = view.best["leader"]
+        text = f"the leader, member {leader_id}, does not answer" if leader_id else "no leader"
         advice = "Start a majority of the voters, and let them reach each other."
         if view.has_majority:
             advice = (

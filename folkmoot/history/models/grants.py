@@ -115,7 +115,7 @@ def holders(resource: Resource) -> Iterator[Part]:
     part = Part("", [Held(size)], str)
     claims = _add_grants(part, resource)
     _add_ends(part, resource, claims)
-    _add_sightings(part, resource, claims)
+    _add_observations(part, resource, claims)
     for call in resource.effective("keep", "downgrade"):
         if _is_known(call, claims):
             part.add(call, _keep, call.args[0], call.arg(1, 1))
@@ -149,8 +149,8 @@ def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
         if is_lease and is_shared and first is None and call.event is None:
             part.add(call, _found, token, share, is_size_fixed, rank=token)
         else:
-            is_heir = token >= call.session.took_over_at and first is None
-            part.add(call.event or call, _grant, token, share, is_heir, rank=token)
+            is_inherited = token >= call.session.took_over_at and first is None
+            part.add(call.event or call, _grant, token, share, is_inherited, rank=token)
     return claims
 
 
@@ -194,7 +194,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
         part.add(session_end(claim), _keep, token, 0)
 
 
-def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
+def _add_observations(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
     for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", "begin"):
         if _is_known(call, claims):
             part.add(call, _holds, call.args[0])

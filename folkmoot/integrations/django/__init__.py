@@ -144,7 +144,7 @@ def _locked_and_fenced(
     from django.db import connections
     from django.db.transaction import atomic, on_commit
 
-    def give_back() -> None:
+    def release_lock() -> None:
         with suppress(LockLost):  # the transaction has committed, so a lost lock is harmless
             locked.close()
 
@@ -159,6 +159,6 @@ def _locked_and_fenced(
         with atomic(using, durable=True):
             # Release the lock in the first commit hook, so that losing it cannot interrupt the
             # application's hooks.
-            on_commit(give_back, using)
+            on_commit(release_lock, using)
             sql.fence(connection, name, held)
             yield held
