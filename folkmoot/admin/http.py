@@ -227,7 +227,7 @@ class HttpServer:
         try:
             scope.update(await exchange.read_head(self._turn))
         except h11.RemoteProtocolError as error:
-            await Response("no HTTP, or too long a head", error.error_status_hint).send(
+            await Response("invalid HTTP or oversized headers", error.error_status_hint).send(
                 exchange.send
             )
             return

@@ -239,7 +239,7 @@ class _Reader:
             case "stopped":
                 self._stopped_at = min(self._stopped_at, earliest)
             case other:
-                raise ValueError(f"{other!r} is no kind of line")
+                raise ValueError(f"{other!r} is not a known kind of line")
 
     def _introduce(self, line: Line, place: str) -> None:
         if line["format"] != FORMAT:

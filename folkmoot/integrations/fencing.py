@@ -17,5 +17,5 @@ def token_of(grant: Fence | int) -> int:
     """
     token = grant if isinstance(grant, int) else grant.fence[1]
     if type(token) is not int or token < 1:
-        raise UsageError(f"{grant!r} has no fencing token: give what is held, or its token")
+        raise UsageError(f"{grant!r} has no fencing token: pass a held grant, or its token")
     return token
