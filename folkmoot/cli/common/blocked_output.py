@@ -40,7 +40,7 @@ class OutputThread(io.RawIOBase):
         """Streams that are no longer used, and would close the descriptor if they were freed."""
         self._waiting = queue.SimpleQueue[bytes | None]()
         self._put_bytes = self._taken_bytes = self._dropped = 0
-        self._thread = threading.Thread(target=self._pass_on, daemon=True)
+        self._thread = threading.Thread(target=self._write_queued, daemon=True)
         self._thread.start()
 
     @property
@@ -73,7 +73,7 @@ class OutputThread(io.RawIOBase):
         if not self._thread.is_alive():
             _write_all(self._descriptor, data)
         elif waiting_bytes < WAITING_BYTES_MAX:
-            self._tell_dropped()
+            self._report_dropped()
             self._put(data)
         else:
             self._dropped += 1
@@ -106,7 +106,7 @@ class OutputThread(io.RawIOBase):
 
     def finish(self) -> None:
         """Stop the thread, waiting up to `PATIENCE_S` for it to write the queued output."""
-        self._tell_dropped()
+        self._report_dropped()
         self._waiting.put(None)
         self._thread.join(PATIENCE_S)
 
@@ -117,12 +117,12 @@ class OutputThread(io.RawIOBase):
         self._put_bytes += size_bytes
         self._waiting.put(data)
 
-    def _tell_dropped(self) -> None:
+    def _report_dropped(self) -> None:
         if self._dropped:
             self._put(b"folkmoot: %d messages were dropped: nobody read\n" % self._dropped)
             self._dropped = 0
 
-    def _pass_on(self) -> None:
+    def _write_queued(self) -> None:
         texts: list[bytes | None] = []
         while None not in texts:
             # Take the whole queue, because a busy event loop seldom lets this thread run.
@@ -171,15 +171,15 @@ def give_up_soon() -> None:
 
     This is meant for signal handlers, which run even while the event loop is blocked in a write.
     """
-    interrupts.set_alarm(_give_up, PATIENCE_S, PATIENCE_S)
+    interrupts.set_alarm(_discard_blocked_streams, PATIENCE_S, PATIENCE_S)
 
 
 def stop_giving_up() -> None:
     """Cancel any timer from `give_up_soon`, whose signal would kill an exiting interpreter."""
-    interrupts.cancel_alarm(_give_up)
+    interrupts.cancel_alarm(_discard_blocked_streams)
 
 
-def _give_up(*signalled: object) -> None:
+def _discard_blocked_streams(*signalled: object) -> None:
     """Redirect each blocked standard stream to the null device.
 
     Python then retries the write that the timer's signal interrupted, and the write completes.

@@ -109,7 +109,7 @@ class Failure(NamedTuple):
     """Whether the operation has changed anything: "no", "maybe" or "yes"."""
 
 
-_ANOTHER = (
+_CHECK_URL = (
     "check that the cluster is running and that --url or FOLKMOOT_URL is correct; `folkmoot up` "
     "starts a local cluster"
 )
@@ -135,8 +135,12 @@ _HINT_BY_CAUSE = {
 
 # The first match wins, so each class must precede its base classes.
 _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
-    (NoSession, ExitCode.UNAVAILABLE, f"{_ANOTHER}; `folkmoot status` shows which members are up"),
-    (errors.ConnectionLost, ExitCode.UNAVAILABLE, _ANOTHER),
+    (
+        NoSession,
+        ExitCode.UNAVAILABLE,
+        f"{_CHECK_URL}; `folkmoot status` shows which members are up",
+    ),
+    (errors.ConnectionLost, ExitCode.UNAVAILABLE, _CHECK_URL),
     (errors.NoLeader, ExitCode.UNAVAILABLE, "`folkmoot status` shows which members are up"),
     (errors.Overloaded, ExitCode.UNAVAILABLE, "nothing was applied: try again later"),
     (errors.Unavailable, ExitCode.UNAVAILABLE, "nothing was applied: it is safe to try again"),

@@ -123,8 +123,8 @@ def state_as_of(
         try:
             for batch in replay.apply(until):
                 deciding = batch.last_index if exclusive else batch.first_index
-                is_behind = until is not None and deciding > until
-                if is_behind or (until_ms is not None and _unix_ms(state, batch) > until_ms):
+                is_past_end = until is not None and deciding > until
+                if is_past_end or (until_ms is not None and _unix_ms(state, batch) > until_ms):
                     if until_ms is not None and not state.index:
                         begins = clock(_unix_ms(state, batch) / 1000)
                         raise UsageError(f"the log begins later than that, with entry 1, {begins}")
@@ -149,8 +149,8 @@ def _unix_ms(state: Multiplexer, batch: Batch) -> int:
     in its INITIALIZE entry is used if there is one.
     """
     first = batch.groups[0]
-    said = decode_initialize(first)[1] if first.kind == Kind.INITIALIZE else 0
-    return said or state.journal.unix(batch.log_time)
+    recorded_ms = decode_initialize(first)[1] if first.kind == Kind.INITIALIZE else 0
+    return recorded_ms or state.journal.unix(batch.log_time)
 
 
 def _when(state: Multiplexer) -> str:

@@ -36,7 +36,7 @@ class ProgressLine:
         self._file = file or sys.stderr
         self._is_quiet = is_quiet
         self._clock = clock
-        self._said_at = clock()
+        self._printed_at = clock()
         self._bar: Any = None
         if not is_quiet and self._file.isatty() and total:
             self._bar = _bar(self._file, unit)
@@ -47,8 +47,8 @@ class ProgressLine:
         """Report the total amount of work done so far."""
         if self._bar is not None:
             self._bar.update(self._task, completed=done)
-        elif not self._is_quiet and self._clock() - self._said_at >= SAY_S:
-            self._said_at = self._clock()
+        elif not self._is_quiet and self._clock() - self._printed_at >= SAY_S:
+            self._printed_at = self._clock()
             of = f" of {self._amount(self._total)}" if self._total else ""
             print(f"{self._what}: {self._amount(done)}{of}", file=self._file, flush=True)
 

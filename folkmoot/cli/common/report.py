@@ -53,14 +53,14 @@ def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied
     elif stops := [one for one in found if isinstance(one, KeyboardInterrupt | click.Abort)]:
         code = 128 + (stops[0].args or (signal.SIGINT,))[0]
     else:
-        failure = _misuse(error) or exits.failure_of(error)
+        failure = _usage_failure(error) or exits.failure_of(error)
         traceback = _traceback(error) if debug or failure is None else ""
         failure = exits.after_change(failure or _bug(error), applied)
         with contextlib.suppress(OSError):  # standard error may be gone, as after a hangup
             if isinstance(error, NoCommand) and error.ctx is not None and not as_json:
                 print(error.ctx.get_help(), file=sys.stderr)
             else:
-                _tell(failure, traceback, as_json=as_json)
+                _print_failure(failure, traceback, as_json=as_json)
         code = failure.exit_code
     let_go(sys.stdout)
     let_go(sys.stderr)
@@ -75,7 +75,7 @@ def let_go(stream: TextIO) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
+def _print_failure(failure: Failure, traceback: str, *, as_json: bool) -> None:
     from folkmoot.cli.common.output import to_json
     from folkmoot.core.diagnostics.printable import printable
     from folkmoot.core.errors import without_secrets
@@ -93,7 +93,7 @@ def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
         print(f"  {failure.hint}", file=sys.stderr)
 
 
-def _misuse(error: BaseException) -> Failure | None:
+def _usage_failure(error: BaseException) -> Failure | None:
     """Convert a click error into a usage failure. Return None for any other error."""
     from folkmoot.cli.common.exits import ExitCode, Failure
 

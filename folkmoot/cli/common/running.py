@@ -59,7 +59,7 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
             stopped.append(number)
             tasks.cancel_scope.cancel()
 
-        def heed_while_writing(number: int) -> None:
+        def handle_during_writes(number: int) -> None:
             """Let a signal end the command even while a blocked write stalls the event loop."""
             wake_loop = signal.getsignal(number)
 
@@ -76,7 +76,7 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
         async with anyio.create_task_group() as tasks:
             await tasks.start(signals.run)
             for number in heeded(HANDLED):
-                heed_while_writing(number)
+                handle_during_writes(number)
             if is_stream:
                 tasks.start_soon(_wait_for_reader_to_go, stop)
             code = await main(signals)

@@ -64,8 +64,8 @@ class Conversation:
         self._has_reply = False
         self._timeout_s = timeout_s
         self._reader = FrameReader(_FRAME_BYTES_MAX)
-        self._answers: deque[tuple[int, bytes]] = deque()
-        self._passed_over = {FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS}
+        self._responses: deque[tuple[int, bytes]] = deque()
+        self._skipped_types = {FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS}
 
     async def ask(self, operation: str, *arguments: object) -> Any:
         """Send one request and return its result. No earlier request may be outstanding."""
@@ -98,7 +98,7 @@ class Conversation:
         token = ClientToken(_tls()).current()
         await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, token))
         if who.node_id:
-            self._passed_over.remove(FrameType.WELCOME)
+            self._skipped_types.remove(FrameType.WELCOME)
             _, _, node_id, *_ = await self._next(FrameType.WELCOME, self._timeout_s)
             if node_id != who.node_id:
                 raise ConnectionLost(
@@ -111,22 +111,22 @@ class Conversation:
             with anyio.fail_after(self._timeout_s):
                 await self._stream.send(data)
         except TimeoutError:
-            raise self._silent(self._timeout_s) from None
+            raise self._timeout_error(self._timeout_s) from None
         except (OSError, anyio.BrokenResourceError) as error:
             raise self._lost(cause_of(error)) from None
 
     async def _next(self, wanted: FrameType, timeout_s: float) -> list[Any]:
         try:
             with anyio.fail_after(timeout_s):
-                while not self._answers:
+                while not self._responses:
                     self._take(await self._stream.receive())
         except TimeoutError:
-            raise self._silent(timeout_s) from None
+            raise self._timeout_error(timeout_s) from None
         except anyio.EndOfStream:
             raise self._lost("closed by the other side") from None
         except (OSError, anyio.BrokenResourceError) as error:
             raise self._lost(cause_of(error)) from None
-        frame_type, body = self._answers.popleft()
+        frame_type, body = self._responses.popleft()
         if frame_type != wanted:
             raise RemoteProtocolError(f"{self.address} sent a frame of type {frame_type}")
         return decode(frame_type, body)
@@ -137,15 +137,15 @@ class Conversation:
             if frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 raise from_wire(code, f"{self.address}: {message}")
-            if frame_type not in self._passed_over:
-                self._answers.append((frame_type, body))
+            if frame_type not in self._skipped_types:
+                self._responses.append((frame_type, body))
 
     def _lost(self, reason: str) -> ConnectionLost:
         is_plaintext = not (isinstance(self._stream, SecureStream) or shared_path(self.address))
         reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
         return Dropped(f"{self.address}: {reason}")
 
-    def _silent(self, timeout_s: float) -> ConnectionLost:
+    def _timeout_error(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s")
 
 

@@ -130,7 +130,7 @@ class TypedValues:
             value = self.parse(typed, type_)
             data = StoredCodec(self.where, self.codec).encode(value)
         doubt = self.doubt(typed, value) if doubts_text and not type_ else ""
-        return data, doubt or _form_doubt(typed, value)
+        return data, doubt or _form_warning(typed, value)
 
     @property
     def stored_codec(self) -> Any:
@@ -185,8 +185,8 @@ class TypedValues:
         likely = _reads_like(data)
         if not isinstance(value, str) or likely == "strings":
             return ""
-        there = self.replaced or self.known
-        texts = [one.encode(errors="replace") for one in there if isinstance(one, str)]
+        existing = self.replaced or self.known
+        texts = [one.encode(errors="replace") for one in existing if isinstance(one, str)]
         is_alike = likely in map(_reads_like, texts)
         if (is_alike and likely != "true or false") or (self.replaced and not is_alike):
             return ""
@@ -210,17 +210,17 @@ class TypedValues:
 
     def _fields(self) -> set[object]:
         """Return the fields common to all sampled objects, which a typed map's class may need."""
-        there = (*self.known, *self.replaced)
-        objects = [value.keys() for value in there if isinstance(value, Mapping)]
+        existing = (*self.known, *self.replaced)
+        objects = [value.keys() for value in existing if isinstance(value, Mapping)]
         return set.intersection(*map(set, objects)) if objects else set()
 
     def _describe(self, kinds: set[str]) -> str:
         fields = ", ".join(sorted(map(str, self._fields())))
         of_fields = f" with the fields {fields}" if "objects" in kinds and fields else ""
         names = [_KINDS[kind].one if self.replaced else kind for kind in sorted(kinds)]
-        there = f"{' or '.join(names)}{of_fields}"
+        existing = f"{' or '.join(names)}{of_fields}"
         under = f" under {self.key!r}" if self.replaced else ""
-        return f"{self.where} holds {there}{under}"
+        return f"{self.where} holds {existing}{under}"
 
     def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
         fields = self._fields()
@@ -357,7 +357,7 @@ def tag_doubt(value: object) -> str:
     return ""
 
 
-def _form_doubt(typed: bytes, value: object) -> str:
+def _form_warning(typed: bytes, value: object) -> str:
     """Return a warning if this input would be read differently with --tagged, or ""."""
     if isinstance(value, str) or value == typed:
         return ""

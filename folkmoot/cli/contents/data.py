@@ -195,15 +195,15 @@ def set_(
     typed, type_ = value_of(value), input_type(options, type_)
 
     async def use(target: Adapter) -> None:
-        data, doubt = typed, ""
+        data, warning = typed, ""
         if not raw:
             present = await target.replaced(key)
             values = (await target.values_for_write(codec)).instead_of(key, present)
-            data, doubt = target.encode(values, typed, type_)
+            data, warning = target.encode(values, typed, type_)
         revision = await target.set(key, data, WriteFlags(**flags))
         options.applied = "yes"
-        if doubt:
-            options.notice(f"{key or map_name!r} is {doubt}")
+        if warning:
+            options.notice(f"{key or map_name!r} is {warning}")
         _show_change(options, key, revision)
 
     return with_adapter(options, map_name, kind, use)
@@ -258,12 +258,12 @@ def add(
     async def use(target: Adapter) -> None:
         key, typed = target.split_addition(words)
         values = await target.values_for_write(codec)
-        data, doubt = (b"", "") if typed is None else target.encode(values, typed, type_)
+        data, warning = (b"", "") if typed is None else target.encode(values, typed, type_)
         text = NAME(key.decode(errors="surrogateescape"))
         result = await target.add(text, data, values.codec, WriteFlags(**flags))
         options.applied = "yes"
-        if doubt:
-            options.notice(f"the value is {doubt}")
+        if warning:
+            options.notice(f"the value is {warning}")
         options.out.event({"name": map_name, **result}, tuple(result.values()))
 
     return with_adapter(options, map_name, kind, use, default=None)

@@ -68,16 +68,16 @@ def pub(
 
     async def use(cluster: Cluster) -> int:
         target: Topic[Any] = cluster.topic(topic, codec="bytes", **retention)
-        data, doubt = typed, ""
+        data, warning = typed, ""
         if not raw:
             await check_write_codec(cluster, topic, codec, options.timeout)
             values = await _values_of(cluster, target, options, codec)
-            data, doubt = values.encode(typed, type_, doubts_text=not values.known)
+            data, warning = values.encode(typed, type_, doubts_text=not values.known)
             target = cluster.topic(topic, codec=values.stored_codec, **retention)
         revision = await target.publish(data, timeout=options.timeout)
         options.applied = "yes"
-        if doubt:
-            options.notice(f"the message is {doubt}")
+        if warning:
+            options.notice(f"the message is {warning}")
         options.out.revision({"topic": topic, "revision": revision})
         return ExitCode.OK
 
@@ -144,7 +144,7 @@ def sub(
     retention = _retention(age, remove_idle)
 
     async def use(cluster: Cluster) -> int:
-        told, explicit = 0, "bytes" if raw else codec
+        printed, explicit = 0, "bytes" if raw else codec
         found = cluster.topic(topic, codec="bytes", **retention)
         values = await _values_of(cluster, found, options, explicit)
         if not values.known:
@@ -155,8 +155,8 @@ def sub(
                 if not values.known and isinstance(message, Message):
                     seen = [message.value]
                     values = await typed_values(cluster, "topic", topic, seen, explicit, None)
-                told += tell_message(options, message, reader(options, values))
-                if told == count:
+                printed += tell_message(options, message, reader(options, values))
+                if printed == count:
                     break
         return ExitCode.OK
 

@@ -81,7 +81,7 @@ async def run_guarded(
             kind = TooLong if error.errno == errno.E2BIG else NotExecutable
             raise kind(f"{command[0]}: {error.strerror}") from None
         terminal.share_with(process.pid, in_front=in_front)
-        patience = anyio.CancelScope()
+        stop_scope = anyio.CancelScope()
 
         def deliver(number: int) -> None:
             if number == signal.SIGTERM:
@@ -93,11 +93,11 @@ async def run_guarded(
                 _signal_group(process, number)
             if number in TO_END:
                 end_at = anyio.current_time() + stop_timeout_s
-                patience.deadline = min(patience.deadline, end_at)
+                stop_scope.deadline = min(stop_scope.deadline, end_at)
 
         signals.deliver = deliver
         try:
-            with patience:
+            with stop_scope:
                 await _wait(process, descendants, terminal)
                 if terminal.is_given and _exit_code(process) == 128 + signal.SIGINT:
                     signals.told_to_end = True  # Ctrl-C, which has reached only the command
@@ -105,7 +105,7 @@ async def run_guarded(
                     logger.warning("%s left processes running; terminating them", command[0])
         finally:
             with anyio.CancelScope(shield=True):
-                await _end(process, descendants, 0.0 if patience.cancel_called else grace_s)
+                await _end(process, descendants, 0.0 if stop_scope.cancel_called else grace_s)
             signals.deliver = before
     return _exit_code(process)
 

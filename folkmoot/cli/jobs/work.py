@@ -91,7 +91,7 @@ def put(
 
     async def use(cluster: Cluster) -> int:
         values = await _values_of(cluster, options, name, codec, size, attempts)
-        data, doubt = values.encode(typed, type_)
+        data, warning = values.encode(typed, type_)
         target: Queue[Any] = cluster.queue(
             name, codec=values.stored_codec, size=size, attempts=attempts
         )
@@ -99,8 +99,8 @@ def put(
             data, priority=priority, delay=delay, key=key, timeout=options.timeout
         )
         options.applied = "yes"
-        if doubt:
-            options.notice(f"the item is {doubt}")
+        if warning:
+            options.notice(f"the item is {warning}")
         options.out.revision({"queue": name, "revision": item})
         return ExitCode.OK
 
@@ -120,12 +120,12 @@ async def _values_of(
     from folkmoot.cli.common.values import SAMPLES
     from folkmoot.primitives.messaging.queue_machine import QueueMachine, Told
 
-    there: list[Told] = []
+    waiting: list[Told] = []
     with suppress(PermissionDenied):  # the client may only have permission to publish
         items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
         # Unlike `next()`, this does not warn if large values shorten the sample.
-        there, _ = await items._read(QueueMachine.next, SAMPLES, timeout=options.timeout)  # noqa: SLF001
-    samples = [value for _, value, *_ in there]
+        waiting, _ = await items._read(QueueMachine.next, SAMPLES, timeout=options.timeout)  # noqa: SLF001
+    samples = [value for _, value, *_ in waiting]
     return await typed_values(cluster, "queue", name, samples, codec, options.timeout)
 
 
@@ -401,9 +401,9 @@ def cron(
         running = anyio.CancelScope()
 
         async def job(firing: Any) -> None:
-            told = {"FOLKMOOT_DUE": str(int(firing.due)), "FOLKMOOT_TOKEN": str(firing.token)}
+            variables = {"FOLKMOOT_DUE": str(int(firing.due)), "FOLKMOOT_TOKEN": str(firing.token)}
             try:
-                if code := await run(told):
+                if code := await run(variables):
                     options.notice(f"it ended with exit code {code}")
             finally:  # also if the grant is lost while the command is shutting down
                 if signals.told_to_end:

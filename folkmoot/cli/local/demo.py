@@ -168,14 +168,14 @@ async def _look(scene: Scene, cluster: LocalCluster) -> None:
     from folkmoot.cli.common.members import look
     from folkmoot.core.errors import Unavailable
 
-    told: tuple[int, int] | None = None
+    announced: tuple[int, int] | None = None
     while True:
         with contextlib.suppress(Unavailable):
             scene.view = view = await look(cluster.addresses, timeout_s=1.0)
-            now = (view.leader.node_id, int(view.best["term"])) if view.leader else told
-            if told is not None and now is not None and now != told:
+            now = (view.leader.node_id, int(view.best["term"])) if view.leader else announced
+            if announced is not None and now is not None and now != announced:
                 scene.say(f"node {now[0]} leads in term {now[1]}", "green")
-            told = now
+            announced = now
         await anyio.sleep(LOOK_INTERVAL_S)
 
 

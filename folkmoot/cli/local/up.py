@@ -284,16 +284,16 @@ class Teller:
 
         is_any_left = True
         while is_any_left:
-            self._tell_logs()
-            self._tell_gone()
+            self._print_logs()
+            self._print_exits()
             is_any_left = any(server.running for server in self.cluster.servers)
             with contextlib.suppress(Unavailable):
-                self._tell_changes(await look(self.cluster.addresses, timeout_s=1.0))
+                self._print_changes(await look(self.cluster.addresses, timeout_s=1.0))
                 is_any_left = True  # a server responded, perhaps one that the user restarted
             await anyio.sleep(WATCH_INTERVAL_S)
-        self._tell_gone()
+        self._print_exits()
 
-    def _tell_logs(self) -> None:
+    def _print_logs(self) -> None:
         for server in self.cluster.servers:
             for line in server.new_lines():
                 words = line.split(maxsplit=3)  # date, time, level, text
@@ -302,7 +302,7 @@ class Teller:
                 if self.verbose or serious:
                     self.say(f"node {server.member_id}: {text}", style="yellow" if serious else "")
 
-    def _tell_gone(self) -> None:
+    def _print_exits(self) -> None:
         for server in self.cluster.servers:
             if not server.running and server.node_id not in self._gone:
                 self._gone.add(server.node_id)
@@ -310,7 +310,7 @@ class Teller:
                 again = typed(f"folkmoot {shlex.join(server.arguments)}")
                 self.say(f"start it again:  {again}", node_id=server.node_id)
 
-    def _tell_changes(self, view: ClusterView) -> None:
+    def _print_changes(self, view: ClusterView) -> None:
         for member in view.members:
             if member.status is None:
                 self._down.add(member.node_id)

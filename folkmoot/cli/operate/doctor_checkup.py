@@ -26,7 +26,7 @@ from folkmoot.views.problems import State
 from folkmoot.views.queues import diagnose_queues
 
 HERE, CLUSTER = "this machine", "the cluster"
-_TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
+_REJECTED = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
 """Matches the connection errors which show that a server is listening, but rejected the client."""
 _UPGRADE = "It runs a different release. Install the same one everywhere; see docs/upgrading.md."
 _unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
@@ -164,7 +164,7 @@ class Checkup:
 
 def is_silence(error: FolkmootError) -> bool:
     """Whether a request failed because no server is running, and not because one refused it."""
-    return isinstance(error, ConnectionLost) and not _TURNED_AWAY.search(str(error))
+    return isinstance(error, ConnectionLost) and not _REJECTED.search(str(error))
 
 
 async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:

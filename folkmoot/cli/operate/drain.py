@@ -138,7 +138,7 @@ async def _set_drained(options: Options, member: MemberView, *, is_drained: bool
 
     from folkmoot.cli.common.members import ask_member
 
-    said = ""
+    last_notice = ""
     while True:
         left = await ask_member(member, "drain", is_drained, timeout_s=options.timeout)
         options.applied = "maybe"
@@ -148,9 +148,9 @@ async def _set_drained(options: Options, member: MemberView, *, is_drained: bool
         if count := left["sessions"]:
             moving.append("1 session" if count == 1 else f"{count} sessions")
         text = f"waiting for {' and '.join(moving)} to move"
-        if text != said:
+        if text != last_notice:
             options.notice(text)
-            said = text
+            last_notice = text
         await anyio.sleep(POLL_S)
 
 

@@ -164,7 +164,7 @@ def replace(options: Options, old: int, new: int) -> int:
 Row = Mapping[str, Any]
 
 
-def _comes(row: Row) -> bool:
+def _votes_or_is_joining(row: Row) -> bool:
     return bool(row["voter"] or row["joining"])
 
 
@@ -219,7 +219,7 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
 
     from folkmoot.cli.common.members import ask_member
 
-    give_up_at = anyio.current_time() + options.timeout
+    deadline_at = anyio.current_time() + options.timeout
     with ExitStack() as in_doubt:
         while True:
             try:
@@ -229,12 +229,12 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
                 )
                 if entry:
                     return int(entry)
-                if anyio.current_time() >= give_up_at:
+                if anyio.current_time() >= deadline_at:
                     text = "the leader cannot reach a majority of the proposed voters"
                     raise Unavailable(text)
             except ConditionFailed:
                 former, view = _parts(view), await _look(options)
-                if _parts(view) != former or anyio.current_time() >= give_up_at:
+                if _parts(view) != former or anyio.current_time() >= deadline_at:
                     raise
                 # Only a member's own details changed, not the members or their roles, so it is safe
                 # to retry with the newer configuration.
@@ -248,7 +248,7 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
                     return _entry(view)
                 if not view.has_majority:
                     _leader(view)
-                if anyio.current_time() >= give_up_at:
+                if anyio.current_time() >= deadline_at:
                     raise
             await anyio.sleep(ASK_AGAIN_S)
 
@@ -280,7 +280,7 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
     options.notice(f"start the server there: {command}")
 
     def is_done(found: Row | None) -> bool:
-        if found is not None and not reader and not _comes(found):
+        if found is not None and not reader and not _votes_or_is_joining(found):
             node = found["node_id"]
             raise UsageError(f"member {node} is a learner: `folkmoot member promote {node}`")
         return found is not None if reader else _votes(found)
@@ -290,11 +290,11 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
     # only just been added soon does.
     lost = {one.node_id for one in view.members if one.peer_address == peer and not one.status}
 
-    def is_meant(row: Row) -> bool:
+    def is_target(row: Row) -> bool:
         is_up = row["term"] is not None
         return row["peer_address"] == peer and (is_up or row["node_id"] not in lost)
 
-    view = await _until(options, is_meant, is_done)
+    view = await _until(options, is_target, is_done)
     if sum(bool(row["voter"]) for row in _rows(view)) == 2:
         options.notice("with two voters, nothing can be written while one is down: add a third")
     options.applied = "yes"
@@ -303,7 +303,7 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
 
 async def _until(
     options: Options,
-    is_meant: Callable[[Row], bool],
+    is_target: Callable[[Row], bool],
     done: Callable[[Row | None], bool],
     entry: int = 0,
 ) -> ClusterView:
@@ -315,7 +315,7 @@ async def _until(
     """
     import anyio
 
-    said, seen, led_at = "", 0, anyio.current_time()
+    message, seen, led_at = "", 0, anyio.current_time()
     while True:
         try:
             view = await _look(options)
@@ -327,7 +327,7 @@ async def _until(
                     raise
         else:
             led_at = anyio.current_time()
-            found = next((row for row in _rows(view) if is_meant(row)), None)
+            found = next((row for row in _rows(view) if is_target(row)), None)
             seen = found["node_id"] if found else seen
             state = view.best["configuration"]
             if state["committed"] and not state["joint"]:
@@ -337,16 +337,18 @@ async def _until(
                 is_left = seen and found is None
                 if is_left or (_entry(view) >= entry > 0 and found and not found["joining"]):
                     news = [text for _, about, text in state["news"] if about == seen]
-                    said = "has left" if is_left else "was changed concurrently by another client"
-                    raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
+                    message = (
+                        "has left" if is_left else "was changed concurrently by another client"
+                    )
+                    raise OutcomeUnknown(news[-1] if news else f"member {seen} {message}")
             leaves = f"member {seen} leaves" if seen else "waiting for the members to agree"
             text = leaves if seen or entry else "waiting for the new server"
             if found:
                 is_starting = found["joining"] and found["term"] is None
                 text = f"member {seen}: {'does not answer yet' if is_starting else found['state']}"
-        if text != said:
+        if text != message:
             options.notice(text)
-            said = text
+            message = text
         await anyio.sleep(POLL_S)
 
 

@@ -382,13 +382,13 @@ async def serve(
         for leaf in leaves(error):
             if isinstance(leaf, ConfigError) and not isinstance(leaf, MachineMissing):
                 raise CannotStart(str(leaf)) from error
-        _tell_way_out(config, machines, config_file, error)
+        _suggest_log_check(config, machines, config_file, error)
         raise
     log.info("stopped")
     return ExitCode.OK
 
 
-def _tell_way_out(
+def _suggest_log_check(
     config: NodeConfig,
     machines: Sequence[type[Machine]],
     config_file: str | None,
@@ -397,8 +397,11 @@ def _tell_way_out(
     """After an internal error, log the command that finds out whether a log entry caused it."""
     from folkmoot.core.state.machine_faults import Outvoted
 
-    failure, is_told = failure_of(error), any(isinstance(one, Outvoted) for one in leaves(error))
-    if not is_told and (failure is None or failure.exit_code == ExitCode.INTERNAL):
+    failure, is_explained = (
+        failure_of(error),
+        any(isinstance(one, Outvoted) for one in leaves(error)),
+    )
+    if not is_explained and (failure is None or failure.exit_code == ExitCode.INTERNAL):
         given = [f"--machine {one.__module__}:{one.__qualname__}" for one in machines]
         if config_file is not None:
             given.insert(0, f"--config {config_file}")

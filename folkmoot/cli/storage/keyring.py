@@ -109,14 +109,14 @@ async def _status(options: Options, wanted: str, known: Collection[str], *, wait
 
     from folkmoot.cli.common.members import survey
 
-    said = ""
+    last_notice = ""
     while True:
         view = await survey(options)
         left = unfinished(view, wanted, known)
         if not (left and wait):
             break
-        if left != said:
-            options.notice(said := left)
+        if left != last_notice:
+            options.notice(last_notice := left)
         await anyio.sleep(POLL_S)
     rows = [
         dict(zip(USE_COLUMNS, (one.node_id, key, key == one.storage["key"], size), strict=True))

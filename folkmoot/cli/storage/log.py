@@ -101,7 +101,7 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
         from folkmoot.cli.storage.log_entries import show_entries
 
         show_entries(options, files, found, first, values=values)
-        _tell_findings(options, found.findings)
+        _report_findings(options, found.findings)
     else:
         _show(options, directory, found)
     return _exit_code(found)
@@ -468,7 +468,7 @@ def _finding_rows(found: Examination) -> list[dict[str, object]]:
     ]
 
 
-def _tell_findings(options: Options, findings: list[Finding]) -> None:
+def _report_findings(options: Options, findings: list[Finding]) -> None:
     """Print repairable findings as notices. Raises StorageCorrupt if any finding is damage."""
     from folkmoot.core.errors import StorageCorrupt
 

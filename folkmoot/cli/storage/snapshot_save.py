@@ -78,7 +78,7 @@ async def _save_once(
 
 async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
     """Wait up to --timeout for a leader, since the cluster may be starting or in an election."""
-    ends_at, is_said = anyio.current_time() + options.timeout, False
+    ends_at, has_notified = anyio.current_time() + options.timeout, False
     while True:
         try:
             view = await find_leader(options)
@@ -88,9 +88,9 @@ async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
         except (ConnectionLost, NoLeader) as error:
             if anyio.current_time() >= ends_at:
                 raise
-            if not is_said:
+            if not has_notified:
                 options.notice(f"waiting for the cluster: {error}")
-            is_said = True
+            has_notified = True
         await anyio.sleep(POLL_S)
 
 
@@ -104,14 +104,14 @@ def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> Backu
 async def _prepared(options: Options, talk: Conversation) -> dict[str, Any]:
     """Wait for a snapshot that covers all acknowledged writes. Return its file table and keys."""
     index = await talk.index_now()
-    say_at: float = anyio.current_time() + SAY_AFTER_S
+    notify_at: float = anyio.current_time() + SAY_AFTER_S
     while True:
         answer: dict[str, Any] = await talk.ask("snapshot_begin", index)
         if answer["phase"] == "ready":
             return answer
-        if anyio.current_time() >= say_at:
+        if anyio.current_time() >= notify_at:
             options.notice(f"waiting for the server to compact up to index {index}")
-            say_at = float("inf")
+            notify_at = float("inf")
         await anyio.sleep(POLL_S)
 
 
