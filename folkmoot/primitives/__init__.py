@@ -1,10 +1,15 @@
 """The built-in primitives, grouped by family.
 
-Each has a state machine in `NAME_machine.py`, which runs on every server, and a proxy in `NAME.py`,
-which applications call. `BUILTIN_MACHINES` lists the machines. `base`, `values` and `watching` hold
-what the families share.
+Each primitive has a state machine in `NAME_machine.py`, which runs on every server, and a proxy in
+`NAME.py`, which applications call. A proxy sends a command through the client. Once the command is
+committed, each server applies it to its copy of the machine, and the result and any events travel
+back to the client. Queries read the machine without a log entry.
 
-Machines are pure. Proxies may use anyio and the client, but do no I/O of their own.
+Machines are pure: they use no I/O, clock or randomness. Proxies may use anyio and the client, but
+do no I/O of their own. `BUILTIN_MACHINES` lists the machines. The packages `base`, `grants`,
+`values` and `watching` hold the code that the families share.
+
+Start with `locking/lock.py` and `locking/lock_machine.py`, then read their base classes in `base`.
 
 May import `core.client`, `core.session`, `core.state`, the core's helper packages and `transport`.
 """
@@ -64,16 +69,16 @@ BUILTIN_MACHINES: tuple[type[Machine], ...] = (
     ValueMachine,
     TopicMachine,
 )
-"""What every server knows without being told; others are registered beside them.
+"""The machines that every server has by default. Custom machines are registered in addition.
 
-Of the type "read_write_lock", say, `primitives/locking/read_write_lock.py` has the proxy
-`ReadWriteLock`, and `Cluster.read_write_lock` returns one. `tests/project/test_adding.py` says what
-else belongs to it.
+Names follow the machine's `type_name`. For "read_write_lock", the proxy is `ReadWriteLock` in
+`primitives/locking/read_write_lock.py`, and `Cluster.read_write_lock` returns it.
+`tests/project/test_adding.py` checks the other parts that a built-in primitive needs.
 """
 
 
 def proxy_name(type_name: str) -> str:
-    """Return the name of the class of a type's proxies: ReadWriteLock for "read_write_lock"."""
+    """Return the name of a type's proxy class, such as ReadWriteLock for "read_write_lock"."""
     return "".join(part.capitalize() for part in type_name.split("_"))
 
 

@@ -2,21 +2,25 @@
 
 Pure: no I/O, no clock, no randomness. `grant_proxy.py` is the client side.
 
-A claim ends when it is released, withdrawn or evicted, or when its session ends. The same entry
-grants the freed part to the next waiters. If a session has thousands of resources open, the machine
-may learn of its end several batches later. Tokens strictly increase.
-
+    state      a `GrantQueue` of claims (holders and waiters), and the watchers' subscriptions
     commands   release(token)     withdraw(request)     extend(token, ttl_ms)     (un)subscribe
                folkmoot_add_ttl(token, ttl_ms)
                Subclasses add the commands that acquire and evict.
     events     to a claim's owner: see `grant_queue.py`; to subscribers:
-               granted [PARTY, ...]
+               granted [party, ...]         see `Party`
                freed [[token, ...], cause]  "released", "expired" (with the session), "evicted",
                                             or "handed over" (to another session)
-               PARTY: [token (0: waiting), session, client name, since (log time), part, label]
 
-When a claim's TTL passes, its owner is asked to stop and release it. The next waiter gets the grant
-only after that release.
+Invariants:
+
+* Fencing tokens strictly increase.
+* A claim ends when it is released, withdrawn or evicted, when its wait times out, or when its
+  session ends. If a session has thousands of resources open, the machine may learn of its end
+  several batches later.
+* The log entry that ends a claim also grants the freed units to the next waiters, up to
+  `GRANTED_MAX` of them.
+* When a grant's TTL expires, its owner is only asked to stop and release it. The grant remains held
+  until it ends in one of the ways above.
 """
 
 from __future__ import annotations
@@ -34,27 +38,29 @@ from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQu
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
 
 PARTIES_LISTED_MAX = 1000
-"""`describe` lists so many who hold, and who wait, and says how many there are."""
+"""The most holders, and the most waiters, that `describe` lists. It also reports the totals."""
 GRANTED_MAX = 1000
-"""Claims that are granted in one entry; the next entry goes on."""
+"""The most waiters that are granted at once. A deadline then continues with the rest."""
 _NEXT = "next"
 
 Label = Annotated[str, Size(256)]
-"""What a claim says of itself, for operators."""
+"""Text that a client attaches to a claim, which `describe` shows to operators."""
 TimeToLive = Annotated[int, Between(1, DURATION_MAX_MS)]
 Party = tuple[int, int, str, int, int, str]
-"""Who holds or waits: see above."""
+"""A holder or waiter: its token (0 for a waiter), session ID, client name, the log time in ms at
+which it began to hold or wait, its number of units, and its label.
+"""
 
 
 class HeldState(TypedDict):
-    """The answer of `describe`. Times are log time in ms."""
+    """The result of the `describe` query. Times are log time in ms."""
 
     time: int
     size: int
-    """The most that can be held: the sum of all parts."""
+    """The total capacity, in units."""
     held: int
     holding: int
-    """How many hold."""
+    """The total number of holders."""
     holders: list[Party]
     waiting: int
     waiters: list[Party]
@@ -63,7 +69,8 @@ class HeldState(TypedDict):
 class HeldMachine(WatchedMachine):
     """Base class of machines that grant units of a fixed capacity in FIFO order.
 
-    - The first waiter wants more than is free, or a deadline to continue granting is due.
+    - Either the first waiter needs more units than are free, or granting has paused to limit the
+      work of one log entry, and a deadline that resumes it is due.
 
     Args:
         config: The resource's configuration.
@@ -121,12 +128,16 @@ class HeldMachine(WatchedMachine):
         claim = self._grants.claim(
             context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
         )
-        is_denied = self._grants.inherited and not (claim and claim.token)  # and not refused
-        if is_denied and context.lives(context.session, request):  # else another of several came
+        # A session that has to wait must not be blocked by grants that were handed over to it.
+        is_denied = self._grants.inherited and not (claim and claim.token)
+        # `lives` is false if another request of the same `wait_any` call has already won.
+        if is_denied and context.lives(context.session, request):
             self._give_up_inherited(context)
             if claim is not None:
-                return 0  # an event has said so, if it is granted by now
-            with suppress(LimitExceeded):  # waiters have taken the room, which cannot be undone
+                return 0  # if the claim has just been granted, an event reports that
+            # The released units may have gone to so many waiters that a limit is reached. The state
+            # has already changed, so the command can no longer fail.
+            with suppress(LimitExceeded):
                 claim = self._grants.claim(
                     context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
                 )
@@ -136,8 +147,10 @@ class HeldMachine(WatchedMachine):
         return claim.token
 
     def _give_up_inherited(self, context: Context) -> None:
-        """Give back what the calling session has taken over in other parts than it asks for now:
-        else it would wait for itself.
+        """Release the grants that were handed over to the calling session and not yet adopted.
+
+        Their sizes differ from the one that the session now requests, so the request could not
+        adopt them, and would otherwise wait for its own session.
         """
         for claim in self._grants.inherited_by(context.session):
             context.accept()
@@ -215,7 +228,7 @@ class HeldMachine(WatchedMachine):
             ],
         }
 
-    # What all have
+    # Commands and hooks that all subclasses inherit
 
     @command
     @frees
@@ -234,7 +247,8 @@ class HeldMachine(WatchedMachine):
             return False
         context.accept()
         if claim.token and context.folkmoot_attempt not in (None, 0, claim.attempt):
-            self._grants.remind(context, claim)  # it stays: another call may rely on the grant
+            # Keep the grant, because another call for the same lease may rely on it.
+            self._grants.remind(context, claim)
         else:
             self._end(context, claim)
         return True
@@ -275,7 +289,9 @@ class HeldMachine(WatchedMachine):
     @command
     @frees
     def folkmoot_add_ttl(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
-        """Add to a grant's TTL, if it has one. The prefix avoids the names of subclasses.
+        """Add to a grant's TTL, if it has one.
+
+        The `folkmoot_` prefix avoids a clash with the commands of subclasses.
 
         Args:
             context: The context of the current log entry.
@@ -296,7 +312,11 @@ class HeldMachine(WatchedMachine):
         return claim
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """End a claim whose timeout ran out, ask a holder to go, or go on granting."""
+        """Handle a deadline, then grant any free capacity to waiters.
+
+        The deadline may end a handed-over grant that was never adopted, time out a waiter, or ask a
+        holder whose TTL has expired to release.
+        """
         if key.startswith(HEIR):
             claim = self._grants.holders[int(key.removeprefix(HEIR))]
             self._grants.remove(context, claim)
@@ -307,7 +327,10 @@ class HeldMachine(WatchedMachine):
         self.grant_next(context)
 
     def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
-        """End an absent waiter's claim. No code ran under its grant, so that counts as released."""
+        """End an unconfirmed claim whose requesting sessions have all ended or gone silent.
+
+        If the claim was granted, no code ran under the grant, so watchers see it as released.
+        """
         if (claim := self._grants.find(session, request)) is not None:
             self._grants.eject(context, claim, ABSENT)
             if claim.token:
@@ -315,15 +338,22 @@ class HeldMachine(WatchedMachine):
             self.grant_next(context)
 
     def keeps_open(self, context: Context, session: int) -> bool:
-        """Say whether something was handed over to the session: no proxy knows of that yet."""
+        """Return whether the session has handed-over grants that it has not yet adopted.
+
+        No proxy knows of these grants, so the resource must stay open for the session.
+        """
         return self._grants.has_inherited(session)
 
     def session_offered(self, context: Context, session: int) -> None:
-        """Keep what the session holds for as long as it lives."""
+        """Prepare a hand-over: stop the session's unadopted grants from timing out."""
         self._grants.offer(context, session)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
-        """Give to another session what one holds; what it was asked to give back, to the next."""
+        """Transfer the grants of `session` to the session `heir`, with new tokens.
+
+        A transferred grant ends at log time `until`, unless a request of `heir` has adopted it.
+        Grants that `session` was already asked to release are released instead of transferred.
+        """
         own = self._grants.of_session(session)
         held = [one for one in own if one.token]
         mine = [one for one in held if one.until in (None, INHERITED)]
@@ -341,7 +371,7 @@ class HeldMachine(WatchedMachine):
                 self._end(context, claim)
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Drop the session's claims, and grant what they held to the next."""
+        """Remove the session's claims, and grant the freed capacity to the next waiters."""
         super().session_ended(context, session)
         lost = self._grants.drop_session(context, session)
         if lost:
@@ -351,57 +381,62 @@ class HeldMachine(WatchedMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What the claims take that wait, and the value of a single holder."""
+        """The size of the waiting claims, plus the holder's value if there is only one holder."""
         holders = self._grants.holders.values() if len(self._grants.holders) == 1 else ()
         return self._grants.waiting.size_bytes + sum(len(one.value) for one in holders)
 
     def holds_grant(self, token: int) -> bool:
-        """Say whether something is held under this token."""
+        """Return whether the grant with this fencing token is still held."""
         return token in self._grants.holders
 
     def count_claims(self) -> int:
-        """Return how many wait or hold."""
+        """Return the total number of holders and waiters."""
         return self._grants.queued + len(self._grants.holders)
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the claims with which a session holds, and those with which it waits."""
+        """Count the session's granted claims and its waiting claims."""
         claims = self._grants.of_session(session)
         held = sum(one.token > 0 for one in claims)
         return {"holds": held, "waits": len(claims) - held}
 
     def has_claim(self, session: int, request: int) -> bool:
-        """Say whether a request waits, or holds a part."""
+        """Return whether the session's request is waiting or granted."""
         return self._grants.find(session, request) is not None
 
     def is_before(self, session: int, request: int, waiting: Sequence[tuple[int, int]]) -> bool:
-        """Say whether a claim holds a part, or waits before one of these that wait."""
+        """Return whether a claim is ahead of a waiter in `waiting`, as a holder or in the queue."""
         return self._grants.is_before((session, request), waiting)
 
     def held_up(
         self, waiting: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]
     ) -> Collection[tuple[int, int]]:
-        """Return which requests wait in vain while others stay."""
+        """Return the requests in `waiting` that stay blocked while the claims `others` remain."""
         return self._grants.held_up(waiting, others)
 
     @property
     def stays_until(self) -> int:
-        """Up to the last fencing token."""
+        """The last fencing token. The resource must be kept until the log index reaches it, so that
+        a recreated resource cannot repeat a token.
+        """
         return self._grants.tokens.last
 
     def is_empty(self) -> bool:
-        """Say whether nobody holds or waits."""
+        """Return whether there are no holders and no waiters."""
         return not any(self._grants)
 
     def state(self) -> Any:
-        """Return who holds, who waits, and the last numbers."""
+        """Return the grant queue as plain data, for a snapshot."""
         return self._grants.snapshot()
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave. The deadlines are the multiplexer's to restore."""
+        """Load the result of `state()`. The multiplexer restores the deadlines separately."""
         self._grants.restore(data)
 
     def _held(self, context: Context, token: int) -> Claim:
-        """Return what the calling session holds under a token. Raises NotHeld."""
+        """Return the calling session's granted claim with this token, or raise NotHeld.
+
+        A handed-over grant does not count until the session has adopted it.
+        """
         claim = self._grants.holders.get(token)
         if claim is None or claim.session != context.session or claim.until == INHERITED:
             raise NotHeld(f"session {context.session} holds nothing under token {token}")
@@ -467,6 +502,6 @@ def party(context: QueryContext, claim: Claim) -> Party:
 
 
 def _by_thousands(claims: Sequence[Claim]) -> Iterator[Sequence[Claim]]:
-    """Go through claims, as many at a time as one event may be about."""
+    """Split claims into chunks of `GRANTED_MAX`, the most that one event may list."""
     for start in range(0, len(claims), GRANTED_MAX):
         yield claims[start : start + GRANTED_MAX]

@@ -60,13 +60,15 @@ class Party:
 
     @classmethod
     def of(cls, fields: _held_machine.Party) -> Party:
-        """Return what the cluster says of one."""
+        """Build a `Party` from the tuple that the machine returns."""
         token, session, client, since, part, label = fields
         return cls(session, client, since / 1000, token, part, label)
 
 
 def claim_options(ttl: Duration | None, label: str) -> tuple[int | str, ...]:
-    """Return the last arguments of a command that claims, as far as they are needed."""
+    """Return the `ttl_ms` and `label` arguments of an acquire command, without trailing
+    defaults.
+    """
     if label:
         return time_to_live(ttl), label
     return () if ttl is None else (time_to_live(ttl),)
@@ -112,7 +114,7 @@ class HeldDescription:
 
     @classmethod
     def of(cls, found: HeldState) -> HeldDescription:
-        """Return what the cluster says."""
+        """Build a description from the result of the machine's `describe` query."""
         return cls(
             size=found["size"],
             held=found["held"],
@@ -209,7 +211,7 @@ class Held(Proxy):
             if claim is None:
                 raise self._not_held()
             return Grant(claim)
-        given: object = grant  # whatever its type says
+        given: object = grant  # callers may pass anything, despite the annotation
         if not isinstance(given, Grant) or not given.is_of(self._resource):
             raise UsageError(f"{grant!r} is not a grant of {self!r}: pass one that it returned")
         return grant

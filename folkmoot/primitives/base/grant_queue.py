@@ -1,28 +1,31 @@
-"""A queue of claims to something of which the first hold a part, while the others wait in order.
+"""The holders and waiters of a resource with limited capacity.
 
-Pure: no I/O, no clock, no randomness. It lives inside a machine and is the ONLY place that grants:
-`holders` alone says who holds, and no client infers it from other data.
+Pure: no I/O, no clock, no randomness. A `GrantQueue` is part of a state machine, and makes all of
+its grants. `holders` is the only record of ownership: clients never infer it from other data.
 
-A PART is a number, and the `size` bounds the sum of those that are held. A lock has the size 1, as
-each claim to it has. Of a semaphore, a claim wants some permits; of a lock for readers and writers,
-1 to read and all to write. Nobody passes the first who waits, however little he wants.
+The capacity is `size` units, and each claim requests `part` of them. A lock has one unit. A
+semaphore has one for each permit. In a read-write lock, a reader requests one unit and a writer
+requests all. Only the first waiter can be granted, even if a later, smaller request would fit.
 
-A CLAIM is made by one command and known by (session, request), where the request is a number that
-the client chose, so that it can withdraw before it has heard of anything. It waits in the queue, by
-rank, or it holds the grant and has a token. Its owner hears, in the log's order and never dropped:
+A claim is created by one command and identified by (session, request). The client chooses the
+request number, so that it can withdraw the claim before it has received any response. A claim
+either waits in the queue, or holds a grant and has a fencing token. Its owner receives these
+events, which arrive in log order and are never dropped:
 
     grant      [request, token, note]    the claim has waited and now holds the grant
-    timed_out  [request]                 the claim has waited as long as it wanted to, and is gone
-    ended      [request, token, cause]   an operator ended the claim (token 0: it was waiting)
-    revoked    [request, token, cause]   the holder is asked to give it up; it still holds
+    timed_out  [request]                 the wait timed out, and the claim was removed
+    ended      [request, token, cause]   the claim was removed by force (token 0: it was waiting)
+    revoked    [request, token, cause]   the holder is asked to release, but still holds
 
-A fourth field in `grant` asks for a confirmation (`core/state/sessions/provisional.py`).
+A fourth field in `grant` asks for a confirmation (`core/state/sessions/provisional.py`). If a claim
+is granted without waiting, the command's result reports the grant, and no event is sent.
 
-A claim that is granted by its own entry hears so in that entry's answer and not as an event.
+A request for a lease may be repeated, from any process, and then continues the same claim. Several
+calls may thus share one claim, so they are notified when one of them ends it: by `ended` with the
+cause "released" for a grant, and by `timed_out` for a wait.
 
-A lease may REPEAT a request, from any process, and then continues the same claim. Several calls
-may thus share one claim, so they also hear when one of them ends it: `ended` with the cause
-"released" for a grant, and `timed_out` for a wait.
+In a hand-over, a session transfers its grants to another session, called the heir. Such a grant is
+inherited until the heir adopts it by requesting the same number of units.
 """
 
 from __future__ import annotations
@@ -42,25 +45,27 @@ from folkmoot.core.state.sessions.provisional import ProvisionalClaims
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 WAITING_BYTES_MAX = 4_000_000
-"""What all may take that wait for the grants of one resource; a further one is refused with
-LimitExceeded. They are a part of one record, which a compaction makes in one piece.
+"""The limit on the total size of one resource's waiting claims. Once it is reached, new claims
+raise LimitExceeded. The claims share one snapshot record, which is encoded in a single step.
 """
 INHERITED = -1
-"""In place of a time: the grant was handed over, and no task has asked for it yet."""
+"""The value of `Claim.until` for a grant that was handed over to a session, but that no task of
+that session has requested yet.
+"""
 _FIRST_REQUEST = 1 << (NUMBER_BITS - 1)
-"""Numbers of requests from here on are of such grants: clients do not come that far."""
+"""Handed-over grants get request numbers from here up. Clients never count this high."""
 WALKED_MAX = 1000
-"""Claims at the head of the queue that are looked at to see who waits for whom."""
+"""How many waiters, from the head of the queue, deadlock detection examines."""
 HOLDERS_MAX = 10_000
-"""While so many hold, no other claim is taken."""
+"""While a resource has this many holders, new claims raise LimitExceeded."""
 CLAIM_BYTES = 400
-"""What a claim takes beside its value: 10,000 may wait without one."""
+"""The size charged for a claim, excluding its value. It allows 10,000 waiters without values."""
 
 
 class Tokens:
-    """Draws fencing tokens: the entry's index, or the last one + 1, so that they only rise.
+    """Issues the strictly increasing fencing tokens of one resource.
 
-    - `held` has those under which a grant is held, so that a fence costs one look-up.
+    - `held` maps the token of every current grant to its claim, so a fence check is one look-up.
     """
 
     __slots__ = ("held", "last")
@@ -77,28 +82,34 @@ class Tokens:
 
 @lazy_attrs.define(eq=False, weakref_slot=False)
 class Claim:
-    """One that waits for the grant or holds it."""
+    """A session's request for units of a resource, which is either waiting or granted."""
 
     order: int
-    """Names the claim and ranks equals: the index of its entry, or the last order + 1."""
+    """A unique number that orders claims of equal priority by arrival. It is the index of the log
+    entry that made the claim, or the previous claim's order plus one if that is higher.
+    """
     session: int
     request: int
     since: int
-    """Log time (ms) since which it waits, or, once it holds, since which it holds."""
+    """The log time in ms at which the claim began to wait or, for a holder, was granted."""
     until: int | None = None
-    """Log time (ms) until which it waits; None: for ever. If it holds: when it was asked to go, or
-    INHERITED.
+    """For a waiter, the log time in ms of its timeout, or None if it has none.
+
+    For a holder, normally None. Otherwise the log time at which it was asked to release, or
+    `INHERITED` if the grant was handed over and has not been adopted.
     """
     priority: int = 0
     token: int = 0
-    """The fencing token; 0 while it waits."""
+    """The fencing token, or 0 while the claim waits."""
     value: bytes = b""
     part: int = 1
-    """How much of the whole it wants, or holds."""
+    """The number of units requested or held."""
     ttl_ms: int = 0
-    """So long it may hold; then it is asked to go. 0: for ever."""
+    """How long the claim may hold before its owner is asked to release. 0 means no limit."""
     attempt: int = 0
-    """For a lease: the only call that has requested it, or 0 once another has repeated it."""
+    """For a lease's claim, the ID of the only call that has requested it. It is 0 once a different
+    call has repeated the request, and for a session's claim.
+    """
 
     @property
     def size_bytes(self) -> int:
@@ -110,7 +121,7 @@ _released_fields = attrgetter(*(field.name for field in attrs.fields(Claim)[:-1]
 
 
 def _fields(claim: Claim) -> tuple[object, ...]:
-    """Return a claim's record. Without an attempt, members of earlier releases can read it."""
+    """Return a claim's snapshot record. A zero `attempt` is omitted, for earlier releases."""
     fields: tuple[object, ...] = _released_fields(claim)
     return (*fields, claim.attempt) if claim.attempt else fields
 
@@ -123,16 +134,16 @@ class Waiting:
 
 
 class GrantQueue:
-    """Who holds, who waits, and the numbers that only rise.
+    """The holders and the ordered waiters of a resource.
 
-    Several queues of one resource share their `tokens` and `waiting`.
+    If a resource has several queues, they share their `tokens` and `waiting`.
 
-    - `held` is the sum of the parts that are held. It passes `size` only where that was lowered.
-    - Only claims that hold have a token, and they are not in the queue.
-    - `_ranks` are those of the claims that wait; no two claims share (session, request).
-    - Orders and tokens strictly increase. A token is the granting entry's index, or, where one
-      entry grants twice, the last token + 1.
-    - Each claim's session lives, or `drop_session` is called for it in one of the next batches.
+    - `held` is the sum of the holders' units. It exceeds `size` only if `size` was lowered.
+    - Only holders have a token, and they are not in the wait queue.
+    - `_ranks` has one sort key for each waiter. No two claims share (session, request).
+    - Claim orders and tokens strictly increase. A token is the granting entry's index, or the last
+      token plus one if that is higher, as when one entry makes several grants.
+    - Each claim's session is alive, or `drop_session` is called for it in one of the next batches.
     """
 
     __slots__ = (
@@ -148,26 +159,28 @@ class GrantQueue:
         self.size = size
         self.held = 0
         self.holders: dict[int, Claim] = self.tokens.held if tokens is None else {}
-        """By token, in the order in which they were granted."""
+        """The granted claims by token, in the order in which they were granted."""
         self.inherited: dict[int, dict[int, dict[int, Claim]]] | None = None
-        """Those of them that were handed over, and that no task has asked for yet: by session, by
-        part, and by token.
+        """The grants that were handed over to a session and that it has not yet requested, keyed by
+        session, then number of units, then token.
         """
         self._ranks: SortedKeys[tuple[int, int, int]] = SortedKeys()
         self.last_order = 0
         self._claims: dict[int, dict[int, Claim]] = {}  # session -> request -> claim
         self._queue: dict[int, Claim] = {}
-        """By order, those who wait."""
+        """The waiting claims, keyed by `Claim.order`."""
         self._promoted: dict[int, int] | None = None
-        """By order, those that an operator has put at the head: the higher, the later he did."""
+        """The precedence of each waiter that an operator moved to the head of the queue, keyed by
+        `Claim.order`. A later promotion has a higher number and is served first.
+        """
 
     def __iter__(self) -> Iterator[Claim]:
-        """Go through those who hold, and then those who wait, in order."""
+        """Iterate over the holders, and then over the waiters in queue order."""
         yield from self.holders.values()
         yield from self.queue()
 
     def queue(self) -> Iterator[Claim]:
-        """Go through those who wait, in order; nothing may change meanwhile."""
+        """Iterate over the waiters in order. The queue must not change during the iteration."""
         first = self._ranks.first()
         if first is not None:
             for rank in self._ranks.walk(first):
@@ -175,14 +188,14 @@ class GrantQueue:
 
     @property
     def holder(self) -> Claim | None:
-        """Who holds; of several, who has held for longest."""
+        """The claim that has held its grant longest, or None if there is no holder."""
         for claim in self.holders.values():
             return claim
         return None
 
     @property
     def queued(self) -> int:
-        """How many wait."""
+        """The number of waiters."""
         return len(self._queue)
 
     def find(self, session: int, request: int) -> Claim | None:
@@ -194,11 +207,14 @@ class GrantQueue:
         return sorted(self._claims.get(session, {}).values(), key=lambda claim: claim.order)
 
     def has_claims(self, session: int) -> bool:
-        """Say whether a session holds or waits."""
+        """Return whether the session has a granted or waiting claim."""
         return session in self._claims
 
     def is_before(self, claim: tuple[int, int], waiting: Sequence[tuple[int, int]]) -> bool:
-        """Say whether a claim (session, request) holds, or waits before one of those that wait."""
+        """Return whether `claim` is ahead of a waiter in `waiting`, as a holder or in the queue.
+
+        Claims are given as (session, request).
+        """
         found = self.find(*claim)
         behind = (other for key in waiting if (other := self.find(*key)) and not other.token)
         if found is None or found.token:
@@ -209,8 +225,10 @@ class GrantQueue:
     def held_up(
         self, waiting: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]
     ) -> list[tuple[int, int]]:
-        """Return which of the claims (session, request) that wait are not granted while others
-        stay, though all the rest go sooner or later.
+        """Return the claims in `waiting` that cannot be granted while the claims `others` remain.
+
+        Deadlock detection uses this. Claims are given as (session, request). All other holders are
+        assumed to release eventually. Only the first `WALKED_MAX` waiters are examined.
         """
         staying = [claim for key in others if (claim := self.find(*key)) is not None]
         taken = sum(claim.part for claim in staying if claim.token)
@@ -226,7 +244,7 @@ class GrantQueue:
             may_go = claim.until is not None or claim.request >> NUMBER_BITS
             stays = claim.order in remaining or claim.order in wanted or not may_go
             if taken and stays and taken + claim.part > max(self.size, claim.part):
-                return list(wanted.values())  # who is behind it gets nothing either
+                return list(wanted.values())  # this claim also blocks all later waiters
             wanted.pop(claim.order, None)
             if not wanted:
                 break
@@ -235,7 +253,7 @@ class GrantQueue:
         return []
 
     def numbered(self, order: int) -> Claim | None:
-        """Find a claim by its order."""
+        """Return the holder or waiter with this `Claim.order`, if there is one."""
         holding = (claim for claim in self.holders.values() if claim.order == order)
         return self._queue.get(order) or next(holding, None)
 
@@ -250,15 +268,16 @@ class GrantQueue:
         value: bytes = b"",
         ttl_ms: int = 0,
     ) -> Claim | None:
-        """Make a claim of the calling session: it holds (has a token) or waits.
+        """Create a claim for the calling session, and either grant it or queue it.
 
-        None where it would not wait. Raises CommandError, and then nothing has changed.
+        Return None if the claim would have to wait but `timeout_ms` is 0, or if the session no
+        longer wants the request. If this raises CommandError, the state is unchanged.
         """
         session = context.session
         if self.find(session, request) is not None:
             raise BadCommand(f"session {session} has made request {request} already")
         if request >> NUMBER_BITS and not context.lives(session, request):
-            return None  # another of several was granted before
+            return None  # another request of the same `wait_any` call has already won
         is_free = self.held + part <= self.size and not self.queued
         if not is_free and timeout_ms == 0:
             return None
@@ -278,7 +297,8 @@ class GrantQueue:
             if timeout_ms is not None:
                 claim.until = context.time + timeout_ms
                 context.set_deadline(_deadline_key(claim), claim.until)
-        if request > NUMBER_MAX:  # saves a call for an ordinary lock, as in `remove`
+        # `note_request` checks this too, but checking here saves a call for an ordinary lock.
+        if request > NUMBER_MAX:
             note_request(context, request, is_new=True, waits=not is_free)
         return claim
 
@@ -312,13 +332,16 @@ class GrantQueue:
         return claim
 
     def remind(self, context: Context, claim: Claim) -> None:
-        """Repeat the request to release a lease's grant, which no client may have received."""
+        """Resend `revoked` if the holder was asked to release.
+
+        The holder is a lease, which may have had no client to receive the first event.
+        """
         if claim.until is not None:
             fields = [claim.request, claim.token, "asked to release"]
             context.publish(claim.session, "revoked", fields, keep=True)
 
     def grant_next(self, context: Context, note: object = None) -> Claim | None:
-        """Grant to the first in the queue, if its part is free, and tell its owner."""
+        """Grant the first waiter's claim if enough units are free, and notify its owner."""
         claim = self._next(context) if self.held < self.size else None
         if claim is None or self.held + claim.part > self.size:
             return None
@@ -328,10 +351,10 @@ class GrantQueue:
         return claim
 
     def _next(self, context: Context) -> Claim | None:
-        """Return the first in the queue that its session wants.
+        """Return the first waiter whose session is alive and still wants the grant.
 
-        The others go on the way, though `drop_session` or `withdraw` is still to come: so no claim
-        waits for what is free.
+        Unwanted claims before it are removed now, ahead of their `drop_session` or `withdraw`, so
+        that they do not keep later waiters from free capacity.
         """
         while (first := self._ranks.first()) is not None:
             claim = self._queue[first[-1]]
@@ -342,7 +365,7 @@ class GrantQueue:
         return None
 
     def release(self, context: Context, claim: Claim) -> None:
-        """End a claim, waiting or holding, as its owner wants. Grants nothing."""
+        """End a waiting or granted claim at its owner's request. Call `grant_next` afterwards."""
         self.remove(context, claim)
         if claim.token:
             context.note("released", claim.session, claim.token)
@@ -350,14 +373,16 @@ class GrantQueue:
             tell_lease_of_release(context, claim.session, claim.request, claim.token)
 
     def hand_over(self, context: Context, claim: Claim, heir: int, until: int) -> None:
-        """Give what is held to another session, under a new token, until a task there asks for it,
-        or its time is over.
+        """Transfer a grant to the session `heir`, with a new token and no TTL.
+
+        The grant ends at log time `until`, unless a request of `heir` has adopted it by then.
         """
         self.remove(context, claim)
         context.note("handed over", claim.session, claim.token)
         claim.session, claim.token = heir, self.tokens.draw(context.index)
         claim.request = _FIRST_REQUEST | claim.token % _FIRST_REQUEST
-        while self.find(heir, claim.request) is not None:  # only a client that is not ours
+        # Only a third-party client could have used a request number in this range.
+        while self.find(heir, claim.request) is not None:
             claim.request = _FIRST_REQUEST | (claim.request + 1) % _FIRST_REQUEST
             context.worked(1)
         claim.since, claim.until, claim.ttl_ms = context.time, INHERITED, 0
@@ -369,7 +394,11 @@ class GrantQueue:
     def adopt(
         self, context: Context, request: int, part: int, value: bytes, ttl_ms: int
     ) -> Claim | None:
-        """Let a task of the calling session have what was handed over to that, if there is such."""
+        """Satisfy a new request with a grant that was handed over to the calling session.
+
+        Return None if the session has no such grant of exactly `part` units, or if the request is a
+        duplicate or no longer wanted.
+        """
         mine = self._inherited_parts(context.session).get(part)
         is_new = self.find(context.session, request) is None
         if not mine or not is_new or not context.lives(context.session, request):
@@ -388,30 +417,37 @@ class GrantQueue:
         return claim
 
     def inherited_by(self, session: int) -> list[Claim]:
-        """Return what was handed over to a session, and no task of it has asked for yet."""
-        # By token: the order of the keys of `inherited` is another one after a restore.
+        """Return the grants that were handed over to a session and that it has not adopted."""
+        # Sort by token for determinism: the key order of `inherited` differs after a restore.
         claims = (one for mine in self._inherited_parts(session).values() for one in mine.values())
         return sorted(claims, key=attrgetter("token"))
 
     def has_inherited(self, session: int) -> bool:
-        """Say whether there is any such."""
+        """Return whether the session has a handed-over grant that it has not adopted."""
         return bool(self._inherited_parts(session))
 
     def _inherited_parts(self, session: int) -> dict[int, dict[int, Claim]]:
         return self.inherited.get(session, {}) if self.inherited else {}
 
     def offer(self, context: Context, session: int) -> None:
-        """Keep all that a session holds for its heir: also what it has never asked for."""
+        """Prepare the session's grants for a hand-over.
+
+        Grants that the session itself inherited and never adopted no longer time out, so that they
+        reach its successor too.
+        """
         claims = self._claims.get(session, {}).values()
         inherited = self.inherited_by(session)
-        context.worked(len(inherited) + len(claims) // 50)  # the others are only glanced at
+        context.worked(len(inherited) + len(claims) // 50)  # scanning a claim is cheap
         for claim in inherited:
             context.clear_deadline(_heir_key(claim))
         if any(claim.token for claim in claims):
             context.note("offered", session)
 
     def give_inherited(self, context: Context, session: int) -> list[Claim]:
-        """Give what was handed over to a session to its tasks that wait already; return those."""
+        """Give a session's handed-over grants to its waiting claims of the same size.
+
+        Return the claims that were granted.
+        """
         given = []
         claims = self.of_session(session) if self.has_inherited(session) else []
         context.worked(len(claims) // 2)
@@ -427,7 +463,7 @@ class GrantQueue:
         return given
 
     def remove(self, context: Context, claim: Claim) -> None:
-        """End a claim, waiting or holding. Grants nothing: `grant_next` comes next."""
+        """Remove a waiting or granted claim. Call `grant_next` afterwards to serve the waiters."""
         if claim.token:
             if claim.until == INHERITED and self.inherited is not None:
                 parts = self.inherited[claim.session]
@@ -452,17 +488,17 @@ class GrantQueue:
             note_end(context, claim.session, claim.request)
 
     def eject(self, context: Context, claim: Claim, cause: str) -> None:
-        """Remove a claim against its owner's will, and tell the owner."""
+        """Forcibly remove a claim, and notify its owner."""
         self.eject_all(context, [claim], cause)
 
     def eject_all(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
-        """Remove several claims against their owners' will, and tell the owners."""
+        """Forcibly remove several claims, and notify their owners."""
         for claim in claims:
             self.remove(context, claim)
             tell_of_ejection(context, claim.session, claim.request, claim.token, cause)
 
     def revoke(self, context: Context, claim: Claim, cause: str) -> None:
-        """Ask who holds to end its work and give back what it holds. Once is enough."""
+        """Ask a holder to stop and release, unless it was already asked or is not yet adopted."""
         if claim.until is None:
             if claim.ttl_ms:
                 context.clear_deadline(_holding_key(claim))
@@ -472,7 +508,7 @@ class GrantQueue:
             context.note("asked", claim.session, claim.token, why=cause)
 
     def extend(self, context: Context, claim: Claim, ttl_ms: int) -> None:
-        """Let who holds, and was not asked to go, do so for so long from now on."""
+        """Set a holder's TTL to `ttl_ms` from now. It must not have been asked to release."""
         claim.ttl_ms = ttl_ms
         context.set_deadline(_holding_key(claim), context.time + ttl_ms)
 
@@ -481,15 +517,15 @@ class GrantQueue:
         context.postpone_deadline(_holding_key(claim), ttl_ms)
 
     def reduce(self, claim: Claim, part: int) -> None:
-        """Let who holds keep only this part, which is a smaller one."""
+        """Shrink a grant to `part` units, which must be fewer than it holds."""
         self.held -= claim.part - part
         claim.part = part
 
     def left(self, context: Context, claim: Claim) -> None:
-        """Called for each claim that waits no longer: for subclasses."""
+        """A hook for subclasses, called when a claim leaves the wait queue for any reason."""
 
     def promote(self, claim: Claim) -> None:
-        """Put a waiting claim at the head: before all others, and before all that come later."""
+        """Move a waiter to the head of the queue. Only a later promotion can overtake it."""
         self._ranks.remove(self._rank(claim))
         first = self._ranks.first()
         self._promoted = self._promoted or {}
@@ -497,7 +533,7 @@ class GrantQueue:
         self._ranks.add(self._rank(claim))
 
     def drop_session(self, context: Context, session: int) -> list[Claim]:
-        """End all claims of a session that has ended; return those that held."""
+        """Remove all claims of an ended session, and return the ones that held a grant."""
         claims = self.of_session(session)
         for claim in claims:
             self.remove(context, claim)
@@ -509,7 +545,7 @@ class GrantQueue:
         return lost
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """End the waiting claim whose deadline this is, and say so; or ask a holder to go."""
+        """Time out a waiter and notify its owner, or ask a holder whose TTL expired to release."""
         if key.startswith(_HOLDING):
             claim = self.holders[int(key.removeprefix(_HOLDING))]
             self.revoke(context, claim, "ttl")
@@ -544,7 +580,7 @@ class GrantQueue:
         self._claims.setdefault(claim.session, {})[claim.request] = claim
 
     def _rank(self, claim: Claim) -> tuple[int, int, int]:
-        """Return its place among those who wait, the least first; it ends with the order."""
+        """Return a waiter's sort key. The lowest is served first; the last item is its `order`."""
         promoted = self._promoted.get(claim.order, 0) if self._promoted else 0
         return -promoted, -claim.priority, claim.order
 
@@ -575,7 +611,7 @@ class GrantQueue:
             parts.setdefault(claim.part, {})[claim.token] = claim
 
     def _check_room(self) -> None:
-        """Raise LimitExceeded unless one more may wait, or hold beside others."""
+        """Raise LimitExceeded if the limit on holders or on waiters has been reached."""
         if len(self.holders) >= HOLDERS_MAX:
             raise LimitExceeded(f"{HOLDERS_MAX} claims hold already: try again later")
         size_bytes = self.waiting.size_bytes
@@ -586,7 +622,7 @@ class GrantQueue:
             )
 
     def _leave_queue(self, context: Context, claim: Claim) -> None:
-        """Note that a claim does not wait any more."""
+        """Remove a claim from the wait queue, and cancel its timeout."""
         del self._queue[claim.order]
         self.left(context, claim)
         self._ranks.remove(self._rank(claim))
@@ -603,24 +639,27 @@ _HOLDING = "hold:"
 
 
 def _provisional(context: Context) -> ProvisionalClaims | None:
-    """Return the table of provisional claims. The contexts of trials and unit tests have none."""
+    """Return the table of claims that clients must confirm.
+
+    Return None in a transaction's dry run and in unit tests, whose contexts have no such table.
+    """
     return getattr(context, "folkmoot_provisional", None)
 
 
 def note_request(context: Context, request: int, *, is_new: bool, waits: bool) -> None:
-    """Report a claim that the current command has made or repeated."""
+    """Report a new or repeated claim to the table of claims that clients must confirm."""
     if request > NUMBER_MAX and (claims := _provisional(context)):
         claims.requested(request, is_new=is_new, waits=waits)
 
 
 def note_end(context: Context, owner: int, request: int) -> None:
-    """Report that a claim no longer exists."""
+    """Report a removed claim to the table of claims that clients must confirm."""
     if request > NUMBER_MAX and (claims := _provisional(context)):
         claims.ended(owner, request)
 
 
 def tell_of_grant(context: Context, owner: int, request: int, token: int, note: object) -> None:
-    """Tell a waiter of its grant, and whether it must confirm it."""
+    """Send the `grant` event to a waiter, with a flag if its client must confirm the grant."""
     fields = [request, token, note]
     if (
         request > NUMBER_MAX
@@ -632,7 +671,7 @@ def tell_of_grant(context: Context, owner: int, request: int, token: int, note: 
 
 
 def tell_of_ejection(context: Context, owner: int, request: int, token: int, cause: str) -> None:
-    """Tell an owner that its claim was removed against its will."""
+    """Send the `ended` event for a forcibly removed claim, and record the removal."""
     context.publish(owner, "ended", [request, token, cause], keep=True)
     context.note("taken", owner, token, why=cause)
 
@@ -646,8 +685,8 @@ def tell_lease_of_release(context: Context, lease: int, request: int, token: int
 
 
 def _from_first_release(last_order: int, last_token: int, claims: list[list[Any]]) -> list[Any]:
-    """Convert a snapshot of 0.1.0: its size was always 1, and each claim had its promotion."""
-    promoted = [(one[0], one[6]) for one in claims if one[6] and not one[7]]  # of those that wait
+    """Convert a 0.1.0 snapshot, which has no size (always 1) and keeps promotions in the claims."""
+    promoted = [(one[0], one[6]) for one in claims if one[6] and not one[7]]  # waiters only
     return [1, last_order, last_token, [one[:6] + one[7:] for one in claims], promoted]
 
 

@@ -1,4 +1,4 @@
-"""Options that many operations of many primitives have, in the same words."""
+"""Options that many primitives share, such as timeouts and TTLs, and their validation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class _Omitted(Enum):
 
 
 OMITTED: Any = _Omitted.OMITTED
-"""The default of an argument without which a destructive call applies to everything."""
+"""The default of a destructive call's filter argument, to tell omission from an explicit None."""
 
 
 def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | None:
@@ -42,7 +42,10 @@ def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | 
 
 @runtime_checkable
 class DateTime(Protocol):
-    """The part of `datetime` that is needed here. The class itself would give access to a clock."""
+    """The methods of `datetime` that expiry times need.
+
+    Primitives avoid importing `datetime` itself, because it gives access to the wall clock.
+    """
 
     def timestamp(self) -> float:
         """Return the Unix time in seconds."""
@@ -78,7 +81,10 @@ class WriteOptions(TypedDict, total=False):
 
 
 def time_to_live(ttl: Duration | None, expires_at: Timestamp | None = None) -> int:
-    """Return an expiry as machines take it: see `_expiry.py`."""
+    """Validate an expiry, and encode it as the single integer that machines accept.
+
+    The result is 0 for no expiry, the TTL in ms, or `EPOCH` minus the Unix time in ms.
+    """
     if expires_at is not None:
         if ttl is not None:
             raise UsageError(f"ttl={ttl!r}, expires_at={expires_at!r}: pass only one of them")

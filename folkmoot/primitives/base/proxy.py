@@ -1,6 +1,8 @@
-"""The base of all proxies: their resource, and how they write and read.
+"""The base class of all proxies.
 
-A proxy is a thin typed face. It has no state of its own but the greatest revision that it has made.
+A proxy is a thin, typed interface to one resource: it turns method calls into commands, queries and
+watches. The data stays on the servers. The base class tracks only the highest revision that the
+proxy has written.
 """
 
 from __future__ import annotations
@@ -47,9 +49,10 @@ class Proxy:
     """
 
     _waits_by: ClassVar[tuple[str, ...]] = ()
-    """The methods with which `Cluster.wait_any` can wait for it, the usual one first."""
+    """The names of the methods that `Cluster.wait_any` can wait for. The first is the default."""
     _ends_with: ClassVar[Mapping[str, tuple[str, str]]] = {}
-    """Those of them that do more than wait: by what they wait, and what makes their answer of that.
+    """For each method in `_waits_by` that does more than wait, the names of two methods: one that
+    only waits, and one that turns the outcome of the wait into the final result.
     """
 
     def __init__(self, resource: ResourceHandle) -> None:
@@ -65,12 +68,12 @@ class Proxy:
         self._client = resource.client
         self._revision = 0
 
-    if not TYPE_CHECKING:  # they check calls against `__init__`
+    if not TYPE_CHECKING:  # type checkers should check constructor calls against `__init__`
 
         def __new__(cls, *args, **options):
             """Return a proxy, or its blocking form for a resource of `folkmoot.sync`."""
             first = args[0] if args else next(iter(options.values()), None)
-            if hasattr(type(first), "_blocking_proxy"):  # it belongs to `folkmoot.sync`
+            if hasattr(type(first), "_blocking_proxy"):  # a resource or cluster of `folkmoot.sync`
                 return first._blocking_proxy(cls, args, options)  # noqa: SLF001
             proxy = super().__new__(cls)
             vars(proxy)["_folkmoot_arguments"] = args, options  # for `proxy_recipe.py`
@@ -85,7 +88,7 @@ class Proxy:
 
     @cached_property  # unlike a property, it lets a subclass set its own `cluster`
     def cluster(self) -> Any:
-        """The cluster that it belongs to. Enter it before you use an unpickled proxy."""
+        """The proxy's cluster. Enter the cluster before you use an unpickled proxy."""
         return self._resource.cluster
 
     def _write(
@@ -111,10 +114,11 @@ class Proxy:
             A coroutine that returns the command's result.
         """
         if lease is not None and self._resource.machine is None:
-            unknown["lease"] = lease  # a built-in operation that can own something declares it
+            # Built-in methods that support leases handle `lease` themselves, so reject it here.
+            unknown["lease"] = lease
         if unknown:
             raise _unknown(self, unknown, WriteOptions.__annotations__)
-        timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        timeout_s = None if timeout is None else seconds(timeout)  # validate before sending
         if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
             return direct.write(operation, args, fence, timeout_s)  # type: ignore[no-any-return]
         if self._client.unreported and fence is None:
@@ -124,7 +128,8 @@ class Proxy:
         return self._resource.send(operation, *args, fence=fence, lease=lease).wait(timeout_s)
 
     def _note_revision(self, revision: int) -> None:
-        # Unlike `max`, this calls nothing, so a direct call in another thread cannot interleave.
+        # Unlike `max`, this makes no function call, so the interpreter cannot switch here to a
+        # thread of the blocking API that updates the same proxy.
         if revision > self._revision:
             self._revision = revision
 
@@ -205,7 +210,7 @@ class Proxy:
 def _unknown(
     proxy: Proxy, options: Mapping[str, object], known: Mapping[str, object]
 ) -> UsageError:
-    """Return the error for options that have come through the public method as they were given."""
+    """Return the error for unknown options, naming the nearest public method on the call stack."""
     frame: Any = inspect.currentframe()
     while frame.f_code.co_name.startswith("_"):
         frame = frame.f_back

@@ -44,7 +44,8 @@ def call_recipe(
 
 
 def _construct(kind: type, args: list[Recipe], options: dict[str, Recipe], cluster: Any) -> Any:
-    # In the order of the call, so that the handle is alive when a codec asks for its target.
+    # Rebuild the arguments in their original order, so that the resource handle already exists when
+    # a codec looks up the same resource.
     given = [recipe(cluster) for recipe in args]
     return kind(*given, **{name: recipe(cluster) for name, recipe in options.items()})
 

@@ -14,7 +14,9 @@ PAGE_BYTES_MAX = 256 << 10
 """Bytes of messages in one page (at least one message comes in any case)."""
 
 Message = tuple[int, int, bytes]
-"""A rising number, a stamp that never falls, and data. A topic uses revision and log time."""
+"""A strictly increasing number, a non-decreasing stamp, and the data. In a topic, the number is the
+revision and the stamp is the log time.
+"""
 _DROPPED: Message = (0, 0, b"")
 
 
@@ -32,8 +34,10 @@ def _page(messages: list[Message]) -> list[Message]:
 class Retained:
     """The retained messages, oldest first.
 
-    - Revisions strictly rise; `floor` lies below the oldest, `head` is the newest ever published.
-    - `_start` messages at the front are dead: cut off once they are half, so dropping costs O(1).
+    - Revisions strictly increase. `floor` is below the oldest retained revision, and `head` is the
+      newest revision ever published.
+    - The first `_start` list slots belong to dropped messages. They are deleted once they make up
+      half of the list, so dropping a message costs amortized O(1).
     """
 
     __slots__ = ("_messages", "_start", "floor", "head", "size_bytes")
@@ -80,7 +84,7 @@ class Retained:
         return revision
 
     def after(self, revision: int, limit: int) -> list[Message]:
-        """Return the oldest messages above a revision, as many as one page takes."""
+        """Return the oldest messages after `revision`, up to `limit` and `PAGE_BYTES_MAX`."""
         first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
         return _page(self._messages[first : first + limit])
 
@@ -101,11 +105,13 @@ class Retained:
         return [self.head, self.floor, [list(message) for message in self._messages[self._start :]]]
 
     def restore(self, head: int, floor: int) -> None:
-        """Take what is not owed to messages; `restore_message` comes next, in order."""
+        """Restore `head` and `floor`. Then call `restore_message` for each message, oldest
+        first.
+        """
         self.head, self.floor = head, floor
 
     def restore_message(self, message: Message) -> None:
-        """Add a message that was retained before."""
+        """Append a message from a snapshot, without changing `head`."""
         newest = self._messages[-1][0] if self._messages else self.floor
         assert newest < message[0] <= self.head, (
             f"revision {message[0]} is not above {newest}, or is above the head, {self.head}"

@@ -17,13 +17,13 @@ class _ConfigureCall(Call[dict[str, int]]):
     __slots__ = ()
 
     def _warn(self) -> None:
-        """Drop the warning about different settings: it describes those that were replaced."""
+        """Suppress the warning about mismatched settings, since this call has replaced them."""
 
 
 async def write_settings(
     resource: ResourceHandle, changes: Mapping[str, int | None], timeout: Duration | None
 ) -> None:
-    """Change settings, given by the machine's names. `None` restores a default."""
+    """Change settings. The keys are the machine's setting names; `None` restores a default."""
     target = resource.target
     if not changes:
         raise UsageError(f"{target.type_name} {resource.name!r}: pass a setting to configure()")
@@ -36,7 +36,7 @@ async def write_settings(
     resource.client.issue(call)
     with requires_upgrade("configure()"):
         current = await call.wait(timeout_s)
-    # The client compares later requests for this resource with these.
+    # Update the cached settings, which the client checks when this resource is opened again.
     target.config = {key: current[key] for key in [*target.config, *changes] if key in current}
 
 

@@ -25,10 +25,12 @@ _SETTINGS = "folkmoot.settings"
 
 
 class ConfigurableMachine(Machine):
-    """A mixin, listed last, that adds `folkmoot_configure`.
+    """A mixin that adds the `folkmoot_configure` command. List it last among the base classes.
 
-    A subclass implements `folkmoot_config`, `folkmoot_load_config` and `folkmoot_reconfigure`,
-    wraps its stored state, and is never idle once `folkmoot_is_configured` is set.
+    A subclass implements `folkmoot_config`, `folkmoot_load_config` and `folkmoot_reconfigure`, and
+    passes its stored state through `folkmoot_wrap` and `folkmoot_unwrap`. Once
+    `folkmoot_is_configured` is set, it must never report itself idle, or the settings would be
+    lost.
     """
 
     def __init_subclass__(cls) -> None:
@@ -42,7 +44,9 @@ class ConfigurableMachine(Machine):
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:
-        """Change some settings, keep all of them until deletion, and return them."""
+        """Apply the changes and return all settings, which then last until the resource is
+        deleted.
+        """
         if changes:
             self.folkmoot_reconfigure(context, changes)
             self.folkmoot_is_configured = True
@@ -64,12 +68,16 @@ class ConfigurableMachine(Machine):
     def folkmoot_validate(
         self, kind: Callable[[Changes], Machine], changes: Changes
     ) -> dict[str, int]:
-        """Return the changed settings, or raise BadCommand if `kind` rejects them."""
+        """Return all settings with `changes` applied, without changing this machine.
+
+        Raise BadCommand if the machine constructor `kind` rejects them.
+        """
         merged = {**self.folkmoot_config(), **changes}
         try:
             empty = kind({name: value for name, value in merged.items() if value is not None})
         except ConfigError as error:
-            # This text is replicated state, unlike the constructor's.
+            # A command's error text is replicated and must be the same in every release, so do not
+            # reuse the constructor's message.
             raise BadCommand(
                 f"invalid settings for a {self.type_name} that has {self.folkmoot_config()}: "
                 "check their names and ranges"
@@ -77,7 +85,7 @@ class ConfigurableMachine(Machine):
         return empty.folkmoot_config()
 
     def folkmoot_wrap(self, state: list[Any]) -> list[Any]:
-        """Add the settings, if they were configured, to a snapshot or remainder."""
+        """Append the settings to a state that is about to be stored, if they were configured."""
         if not self.folkmoot_is_configured:
             return state
         # Appended, because some states are already nested as deeply as the codec allows.

@@ -16,7 +16,9 @@ from folkmoot.core.errors import FolkmootError, OperationTimeout, UsageError
 from folkmoot.core.types import Consistency
 
 HOLDER_QUERY_LEAD_S = 0.25
-"""How long before its timeout a waiter asks for the holders, but not in the wait's first half."""
+"""How long before its timeout a waiter queries the holders. A short wait queries at its
+midpoint.
+"""
 _TYPES_WITH_HOLDERS = frozenset({"lock", "read_write_lock", "semaphore"})
 
 
@@ -28,7 +30,7 @@ class _Grant(Protocol):
 
 
 class TimedWait:
-    """What a claim's timeout error reports."""
+    """Collects the details for a claim's timeout error, such as the current holder."""
 
     __slots__ = ("_query", "_resource", "earlier", "timeout_s")
 
@@ -57,12 +59,13 @@ class TimedWait:
             self._resource.client.core.reads.withdraw(self._query)
 
     def error(self, kind: type[OperationTimeout], title: str, why: str) -> OperationTimeout:
-        """Return the error. `why` replaces the description of the holders."""
+        """Build the timeout error. A non-empty `why` replaces the description of the holders."""
         text = (
             f"{title} was not granted in time (timeout={round(self.timeout_s, 3):g}), "
             f"and the request was withdrawn{why or self._holders()}"
         )
-        # Only while the grant is held: a UsageError handler may assume that it has the lock.
+        # The error is also a UsageError only while the caller's earlier grant is still held,
+        # because code that catches UsageError may assume that it has the lock.
         if self.earlier is None or not self.earlier.is_held:
             return kind(text)
         return _reentrant_timeout(
@@ -82,7 +85,7 @@ class TimedWait:
 
 
 def share_earlier(waits: list[TimedWait]) -> None:
-    """Report re-entry whichever of several waits times out first."""
+    """If one wait is blocked by its caller's own grant, make every wait's timeout error say so."""
     earlier = next((one.earlier for one in waits if one.earlier is not None), None)
     for one in waits:
         one.earlier = earlier

@@ -1,6 +1,6 @@
-"""Base of each proxy with operations that wait until something is true on the servers.
+"""The base class of proxies that wait for a condition on the servers, such as an open latch.
 
-The machine behind it is in `waiting_machine.py`.
+A timeout or cancellation withdraws the request. `waiting_machine.py` is the server side.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 Answer = tuple[Any, int]
-"""What was waited for, and the revision at which it was so."""
+"""The result of a wait, and the revision at which its condition became true."""
 
 
 @internal("all")
@@ -48,7 +48,7 @@ class Waits:
 
     @classmethod
     def all(cls, found: WaitersState) -> tuple[int, tuple[Waits, ...], float]:
-        """Return what the cluster says: how many wait, the first of them, and its log time."""
+        """Convert a query result to (number of waiters, first waiters, log time in seconds)."""
         waiters = (
             cls(session, client, since / 1000) for session, client, since in found["waiters"]
         )
@@ -56,10 +56,10 @@ class Waits:
 
 
 class _Wait(Request):
-    """One command that the cluster answers when its condition becomes true.
+    """One command that the cluster completes when its condition becomes true.
 
-    The condition may become true while the caller gives up. After a timeout that still counts, so
-    a party is never told that it was not counted when it was.
+    The condition may become true between the caller's timeout and the withdrawal of the request.
+    The wait then succeeds. A party that a barrier has counted is thus never told that it timed out.
     """
 
     resource: ResourceHandle
@@ -86,7 +86,8 @@ class _Wait(Request):
         requests.add(self)
         try:
             with real_time.move_on_after(left_s) as scope:
-                await call.waiter.wait()  # unlike `call.wait`, a timeout does not give it up
+                # Unlike `call.wait`, this does not abandon the command if the timeout expires.
+                await call.waiter.wait()
                 self.is_accepted = True
                 answer = await call.wait() or await self._result.wait()
             if scope.cancelled_caught:
@@ -99,16 +100,20 @@ class _Wait(Request):
         return None if answer is None else (answer[0], answer[1])
 
     async def _last_answer(self, *, is_query: bool) -> Answer | None:
-        """Withdraw it after a timeout, and return its answer if that came first."""
+        """Withdraw the request after a timeout. Return its result if it completed first.
+
+        `is_query` means that the timeout was 0: the command is still sent, to test the condition
+        once. Raise OutcomeUnknown if the cluster does not respond to the withdrawal in time.
+        """
         client, call = self._client, self.call
         if not is_query and not call.done and client.core.pipeline.withdraw(call):
             call.abandon()
-            return None  # it was never sent
+            return None  # the command was never sent
         withdrawal = self.resource.undo(WaitingMachine.withdraw, self.key)
         limit_s = client.config.connect_timeout_s if is_query else LAST_ANSWER_S
         with (
             real_time.move_on_after(limit_s) as scope,
-            suppress(ResourceDeleted, ResourceBroken),  # it may have counted before that
+            suppress(ResourceDeleted, ResourceBroken),  # the wait may have completed earlier
         ):
             if await withdrawal.wait():
                 return None
@@ -118,11 +123,11 @@ class _Wait(Request):
         return await self._result.wait() if not answer and self._result.done else answer
 
     def undo(self) -> None:
-        """Abandon it, whether or not it has been answered."""
+        """Send the command that abandons the request, even if the request has completed."""
         self.resource.undo(self._abandon, self.key)
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Deliver its answer."""
+        """Complete the wait with the result in a `done` event."""
         if kind == "done":
             self._result.set_result((payload[1], index))
 
@@ -135,7 +140,7 @@ class Waiting(Proxy):
     """Base class of proxies for a `WaitingMachine`. A subclass waits with `_wait()`."""
 
     _abandon: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
-    """The command that ends a request which nobody wants any more, whatever has become of it."""
+    """The command that is sent when a wait is cancelled or fails, even if it has completed."""
 
     async def _wait(
         self,

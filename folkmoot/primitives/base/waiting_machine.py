@@ -1,12 +1,16 @@
-"""Base of each machine with commands that are answered later, once something has become true.
+"""The base class of machines whose commands can wait for a condition.
 
-Pure: no I/O, no clock, no randomness. `waiting.py` is the base of the proxies.
+Pure: no I/O, no clock, no randomness. `waiting.py` is the client side.
 
-A REQUEST is a number that the client chose, so that it can withdraw before it has an answer. The
-command returns (answer, revision) at once, or None; then this event follows, unless the request is
-withdrawn before, or its session ends:
+    state      the waiting requests in order of arrival, and the watchers' subscriptions
+    commands   withdraw(request) -> whether the request was still waiting
+               Subclasses add the commands that wait.
+    events     done [request, answer]     to the waiting session; never dropped
 
-    done [request, answer]     to the session that waits; never dropped
+The client chooses each request number, so that it can withdraw the request before it has received a
+response. A waiting command returns (answer, revision) if its condition already holds. Otherwise it
+returns None, and one `done` event follows when the condition becomes true, unless the request has
+been withdrawn or its session has ended.
 """
 
 from __future__ import annotations
@@ -22,30 +26,30 @@ from folkmoot.primitives.watching.subscription_table import WatchedMachine
 from folkmoot.transport.codec import pack
 
 WAITERS_MAX = 10_000
-"""Per resource; a further one is answered with LimitExceeded. All are one record of a compaction,
-which is made in one piece.
+"""The most waiters of one resource. Further requests raise LimitExceeded. The waiters share one
+snapshot record, which is encoded in a single step.
 """
 LISTED_MAX = 1000
-"""`describe` lists so many who wait, and says how many there are."""
+"""The most waiters that `describe` lists. It also reports the total."""
 
 T = TypeVar("T")
 
 
 class WaitersState(TypedDict):
-    """Who waits. Times are log time in ms."""
+    """The waiters, as `describe` reports them. Times are log time in ms."""
 
     waiting: int
-    """How many."""
+    """The total number of waiters."""
     waiters: list[tuple[int, str, int]]
-    """The first of them, in order: session, client's name, since when."""
+    """The first waiters in order of arrival, as (session, client name, start of the wait)."""
     time: int
-    """Now."""
+    """The current log time."""
 
 
 class WaitList(Generic[T]):
-    """Requests by (session, number), in the order in which they came, each with what it wants.
+    """Waiting requests in order of arrival. `all` maps (session, request) to the request's data.
 
-    - `_requests` has the numbers of each session's, and nothing else.
+    - `_requests` indexes exactly the keys of `all`, by session.
     """
 
     __slots__ = ("_requests", "all")
@@ -58,12 +62,12 @@ class WaitList(Generic[T]):
         return len(self.all)
 
     def check_new(self, session: int, request: int) -> None:
-        """Raise BadCommand for a request that waits already."""
+        """Raise BadCommand if this request is already waiting."""
         if (session, request) in self.all:
             raise BadCommand(f"request {request} of session {session} is waiting already")
 
     def check_room(self) -> None:
-        """Raise LimitExceeded where one more would be too many."""
+        """Raise LimitExceeded if the list is full."""
         if len(self.all) >= WAITERS_MAX:
             raise LimitExceeded(f"{WAITERS_MAX} wait for this already: try again later")
 
@@ -73,7 +77,7 @@ class WaitList(Generic[T]):
         self._requests.setdefault(session, set()).add(request)
 
     def remove(self, session: int, request: int) -> T | None:
-        """Forget a request; return what it wanted, or None where it does not wait."""
+        """Remove a request and return its data, or None if it was not waiting."""
         wanted = self.all.pop((session, request), None)
         if wanted is not None:
             requests = self._requests[session]
@@ -92,20 +96,21 @@ class WaitList(Generic[T]):
 
 
 class _Wants(WaitList[list[Any]]):
-    """Requests with [log time, what they want], by which they are found; None: nothing special.
+    """A wait list whose data is [log time, wanted], and which can find requests by `wanted`.
 
-    - `_alike` has the others, by what they want.
+    - `_alike` indexes every request whose `wanted` value is not None.
     """
 
     __slots__ = ("_alike",)
 
     def __init__(self) -> None:
         super().__init__()
-        # Packed: a tuple comes back from a snapshot as a list, and True is 1 for Python.
+        # The keys are encoded values, because Python's equality is unsuitable: a tuple returns from
+        # a snapshot as a list, and True equals 1.
         self._alike: dict[bytes, dict[tuple[int, int], None]] = {}
 
     def alike(self, wanted: object) -> Iterable[tuple[int, int]]:
-        """Return those that want this, in order."""
+        """Return the requests that wait for this value, in order of arrival."""
         return self._alike.get(pack(wanted), ())
 
     def add(self, session: int, request: int, wanted: list[Any]) -> None:
@@ -115,7 +120,7 @@ class _Wants(WaitList[list[Any]]):
             self._alike.setdefault(pack(wanted[1]), {})[session, request] = None
 
     def remove(self, session: int, request: int) -> list[Any] | None:
-        """Forget a request; return what it wanted, or None where it does not wait."""
+        """Remove a request and return its data, or None if it was not waiting."""
         found = super().remove(session, request)
         if found is not None and found[1] is not None:
             key = pack(found[1])
@@ -164,7 +169,9 @@ class WaitingMachine(WatchedMachine):
         Returns:
             The value that the command should return.
         """
-        if request >> NUMBER_BITS:  # else nothing changes
+        # The high bits mark a request of `wait_any`, whose completion must be recorded. An ordinary
+        # request changes no state.
+        if request >> NUMBER_BITS:
             if not context.lives(context.session, request):
                 return None
             context.accept()
@@ -188,7 +195,7 @@ class WaitingMachine(WatchedMachine):
             context.worked(1)
 
     def count_claims(self) -> int:
-        """Return how many wait."""
+        """Return the number of waiting requests."""
         return len(self._waits)
 
     def answer_all(self, context: Context, answer: object, wanted: object = None) -> None:
@@ -234,7 +241,7 @@ class WaitingMachine(WatchedMachine):
         ]
         return {"waiting": len(self._waits), "waiters": first, "time": context.time}
 
-    # What all have
+    # Commands and hooks that all subclasses inherit
 
     @command
     @frees
@@ -257,11 +264,11 @@ class WaitingMachine(WatchedMachine):
         return True
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the requests of a session that wait. A counter's count for quotas, too."""
+        """Count the session's waiting requests. Waits on a counter also count towards quotas."""
         return {"waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget what the session waited for and subscribed to."""
+        """Remove the session's waiting requests and subscriptions."""
         super().session_ended(context, session)
         requests = self._waits.of_session(session)
         for request in requests:

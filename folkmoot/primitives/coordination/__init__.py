@@ -1,7 +1,16 @@
 """Coordination: `Election`, `Group`, `Registry`, `Latch`, `Barrier` and `DoubleBarrier`.
 
-An election has at most one leader. Leadership, memberships and registrations end with their
-session; `EphemeralEntry` recreates the last two in the client's next session.
+They build on three mechanisms:
+
+* An election is an exclusive grant, like a lock, with priorities and a value for each candidate.
+  `_candidacy.py` runs a candidate in the background.
+* Groups and registries are maps whose entries belong to a session or lease, and end with it. After
+  a lost session, `EphemeralEntry` recreates the session's entry in the client's next session.
+* Latches and barriers are `WaitingMachine`s. A waiter's command is stored on the servers, and an
+  event completes it when the condition becomes true.
+
+Read `election.py` and `election_machine.py` first. `latch.py` and `group.py`, with their machines,
+introduce the other two mechanisms.
 
 Within `primitives`, it may import `maps`, `base`, `watching` and `values`.
 """

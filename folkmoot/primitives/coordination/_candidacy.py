@@ -2,8 +2,9 @@
 
     wait for a term -> lead(term) -> hold the term until it ends -> lost(term) -> release
 
-A term is an ordinary grant whose block is that sequence. It therefore stops being `held` first, and
-an orderly end elects a successor only after both functions have returned.
+`lead` and `lost` are the application's `on_elected` and `on_lost` callbacks. A term is an ordinary
+grant, whose guarded block spans both calls. So `term.held` is false before `lost` is called, and
+after a resignation or transfer, a successor is elected only when both callbacks have returned.
 """
 
 from __future__ import annotations
@@ -54,7 +55,9 @@ Function = Callable[[T], Awaitable[object]]
 
 @lazy_attrs.frozen
 class Nomination(Generic[T]):
-    """How a candidate enters an election through one client."""
+    """A campaign's link to one client: the election, a function that waits for a term, and the
+    lease, if any.
+    """
 
     resource: ResourceHandle
     acquire: Callable[[], Awaitable[T]]
@@ -62,12 +65,12 @@ class Nomination(Generic[T]):
 
 
 class _TermGuard(TaskGuard):
-    """The block of one term, from `lead` to the end of `lost`."""
+    """Guards one leadership term, from the call of `on_elected` until `on_lost` returns."""
 
     def enter(self, task: object) -> None:
         if caller() is task:
             super().enter(task)
-        else:  # a thread runs the functions, and `lost` may close the cluster there
+        else:  # a thread runs the callbacks, and `lost` may close the cluster from that thread
             self.runner = caller()
 
     def on_final(self) -> None:
@@ -75,16 +78,17 @@ class _TermGuard(TaskGuard):
 
 
 def warn_unstarted(title: str) -> None:
-    """Warn of a campaign that has functions, and was dropped without ever being used."""
+    """Warn that a campaign with callbacks was garbage-collected without being started."""
     text = f"{title} was never started, so its functions did not run: call start() on it"
     warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
 class Candidacy(Loop, Generic[T]):
-    """One candidate that rejoins the election until it is closed. Only the event loop changes it.
+    """A candidate that rejoins the election until it is closed. Only the event loop modifies it.
 
     - `term` is replaced only after the previous term has ended, and never becomes None again.
-    - It has no client until `run`, because a blocking cluster may need several attempts to start.
+    - `client` is not set until `run`, because a blocking cluster may need several attempts to
+      start.
     """
 
     def __init__(self, election: object) -> None:
@@ -92,7 +96,7 @@ class Candidacy(Loop, Generic[T]):
         self.term: T | None = None
         self._is_running = False
         self._leading: T | None = None
-        """The term whose sequence has not finished."""
+        """The latest term, until its callbacks have returned and it has been released."""
         self._between_terms: anyio.CancelScope | None = None
         self._waiters: set[Waiter[None]] = set()
         self._delay_s = 0.0
@@ -100,7 +104,7 @@ class Candidacy(Loop, Generic[T]):
 
     @property
     def state(self) -> str:
-        """Its state in words, once it has been started or closed."""
+        """The state of a started or closed campaign, as text for its `repr`."""
         if self.error is not None:
             return f"ended by {type(self.error).__name__}"
         return "closed" if self.is_closed else "leader" if self._is_leader else "candidate"
@@ -148,7 +152,7 @@ class Candidacy(Loop, Generic[T]):
             await self._wait_for_functions(lambda: self._leading is not term)
 
     def stop(self) -> None:
-        """Begin to close it. Idempotent."""
+        """Begin to close the campaign, without waiting. Idempotent."""
         self.is_closed = True
         if self._between_terms is not None:
             self._between_terms.cancel()
@@ -169,7 +173,10 @@ class Candidacy(Loop, Generic[T]):
         return self.error or ClosedError(f"{self.title} is closed: start a new one")
 
     def never_elected(self) -> NotHeld:
-        """Return the error for `term` before the first one. None would disable `fence=`."""
+        """Return the error that `Campaign.term` raises before the first election.
+
+        The property cannot return None, because `fence=None` would silently disable fencing.
+        """
         return NotHeld(
             f"{self.title} has not been elected yet: test is_leader first, or call wait_elected()"
         )
@@ -183,7 +190,7 @@ class Candidacy(Loop, Generic[T]):
         return self.term is not None and self.term.held
 
     def _ended_term(self) -> T | None:
-        """Return the term that has ended while its functions still run."""
+        """Return the latest term if it has ended but its callbacks or release are unfinished."""
         term = self._leading
         return term if term is not None and claim_of(term).state is not State.HELD else None
 
@@ -200,12 +207,13 @@ class Candidacy(Loop, Generic[T]):
             while self._may_continue:
                 try:
                     return await self._rejoin()
-                except LeadershipLost:  # it was evicted while waiting
+                except LeadershipLost:  # the candidate was evicted while waiting
                     await checkpoint()
                 except FolkmootError as error:
                     await retry.after(error)
         if self._between_terms.cancelled_caught:
-            # This withdraws nothing. Its answer follows that of the candidate's own withdrawal.
+            # Wait for the cancelled candidate's withdrawal. Commands complete in order, so it is
+            # enough to wait for a later one that has no effect: withdrawing an unused number.
             barrier = self._resource.undo(HeldMachine.withdraw, next(self.client.numbers))
             with suppress(FolkmootError):
                 await barrier.wait(LEAVE_S)
@@ -235,7 +243,7 @@ class Candidacy(Loop, Generic[T]):
             await self._release(term)
 
     async def _lead(self, term: T, lead: Function[T], block: anyio.CancelScope) -> None:
-        """Call `lead`, and wait for the end of the term unless it fails."""
+        """Call `lead`, then wait for the term to end. If `lead` fails, set a delay and return."""
         began, has_failed = self.client.now(), False
         with block:
             if await self._call(lead, term):
@@ -259,7 +267,10 @@ class Candidacy(Loop, Generic[T]):
             self._notify()
 
     async def _call(self, function: Function[T], term: T) -> bool:
-        """Call a function of the application, and return False if it has failed."""
+        """Call an application callback. If it fails, log the error and return False.
+
+        A FolkmootError does not count as a failure if the term ended during the call.
+        """
         was_held = term.held
         try:
             await function(term)

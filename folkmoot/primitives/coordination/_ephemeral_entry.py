@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 LOOK_S = 0.25
-"""So often it looks whether a name is free."""
+"""The interval between attempts to join under a name that is in use."""
 
 
 class EphemeralEntry(Generic[V]):
-    """A value under a name of its own, while its body runs: to be entered with `async with`."""
+    """A named value that is published for the duration of an `async with` block."""
 
     def __init__(
         self,
@@ -57,29 +57,29 @@ class EphemeralEntry(Generic[V]):
         lease: Lease | None = None,
         key: object = "",
     ) -> None:
-        """`key` tells apart the entries of one lease whose names are generated."""
+        """Prepare the entry. `key` distinguishes a lease's entries that have generated names."""
         self._leased: LeasedEntry[V] | None = None
         if lease is not None:
             state = state_of(lease, resource.client)
             name = name if _is_complete(name) else generated_name(name, state, key)
             self._leased = LeasedEntry(resource, values, name, state)
         self.name = name
-        """The name under which it is listed. A generated name is available after entering."""
+        """The entry's name. A generated name is available after entering."""
         self._requested_name = name
         self._resource = resource
         self._values = values
         self._value, self._data = value, Encoded(values, values.encode(name, value))
-        """What the next session is to say: the last that has been applied, or may be."""
-        resource.target.codec.pending = None  # it is not sent until the block is entered
+        """The value to publish after a lost session: the latest that was, or may be, applied."""
+        resource.target.codec.pending = None  # the value is not sent until the block is entered
         self._request = 0
         self._timeout = timeout
-        """So long it waits for a name that another has."""
+        """How long to wait for the name if another member is using it."""
         self._member: _Member | None = None
-        """Its request, from the first successful join until the block ends."""
+        """The entry's tracked request, from the first successful join until it leaves."""
 
     @property
     def is_listed(self) -> bool:
-        """Whether other clients can see it, as far as this client knows.
+        """Whether other clients can see the entry, as far as this client knows.
 
         After session expiry it is false until the client has rejoined, which requires the name to
         be free. With a lease, it is false once the lease may have expired.
@@ -112,7 +112,8 @@ class EphemeralEntry(Generic[V]):
         left = Deadline(self._resource.client.default_timeout_s if timeout is None else timeout)
         self._resource.client.check_alone(f"removing {self!r}")
         if (call := self._start_leaving()) is not None:
-            gone = SessionEnded if self._leased is None else LeaseLost  # and the entry with it
+            # If the owner has ended, the entry is already gone.
+            gone = SessionEnded if self._leased is None else LeaseLost
             with suppress(gone, ResourceDeleted):
                 await call.wait(left.seconds())
 
@@ -126,7 +127,10 @@ class EphemeralEntry(Generic[V]):
         await self._update(lambda _: value, timeout)
 
     async def _update(self, change: Callable[[V], V], timeout: Duration | None) -> None:
-        """One at a time, so that none builds on one that then turns out not to be applied."""
+        """Publish `change(current value)`.
+
+        Updates run one at a time, so that none builds on a value whose write later fails.
+        """
         left = Deadline(timeout)
         async with turn(self._resource, self.name, left):
             if self._leased is not None:
@@ -169,7 +173,7 @@ class EphemeralEntry(Generic[V]):
 
     async def _join_when_free(self) -> None:
         left = Deadline(self._timeout)
-        # A timeout of 0 does not wait for the name, but it does wait for the answer.
+        # A timeout of 0 does not wait for the name to be free, but does wait for the response.
         answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
         while True:
             try:
@@ -220,11 +224,14 @@ class EphemeralEntry(Generic[V]):
         member.listed_in, self._member = call.session_id, member
 
     def _args(self) -> tuple[str, bytes, int]:
-        """What `join` is sent with."""
+        """Return the arguments of the `join` command."""
         return self._sent_name(), self._data.to_send(), self._request
 
     def _sent_name(self) -> str:
-        """A generated name may be too long to send. The servers then derive it from its prefix."""
+        """Return the name to send: the full name or, if that is too long, the requested one.
+
+        A generated name can exceed the key limit. The servers then generate it from the prefix.
+        """
         size_bytes = len(self.name.encode(errors="replace"))
         fits = size_bytes <= self._resource.client.limits.key_bytes_max
         return self.name if fits else self._requested_name
@@ -242,7 +249,7 @@ def _is_complete(name: str) -> bool:
 
 
 class _Member(Request):
-    """A name in a group. After a lost session it joins again, until that succeeds."""
+    """The client's record of a membership. After a lost session, it rejoins until it succeeds."""
 
     reopens = True
     resource: ResourceHandle
@@ -263,7 +270,7 @@ class _Member(Request):
 
     @property
     def is_relied_on(self) -> bool:
-        """Whether it has joined: members divide work among themselves."""
+        """Whether the member has joined. Other members then rely on it for a share of the work."""
         return self.listed_in != 0
 
     def undo(self) -> None:
@@ -272,13 +279,13 @@ class _Member(Request):
         self.leaving = self.resource.undo(GroupMachine.leave, name, request)
 
     def on_end(self, ending: Ending) -> None:
-        """Record why it can no longer be updated."""
+        """Record why the membership ended, and report the end if the member had joined."""
         self.ending = ending
         if self.listed_in:
             report_end(self.resource.client, f"{self.key!r} in {self._place}", None)
 
     def on_new_session(self) -> None:
-        """Join again."""
+        """Rejoin in the new session, if the member had joined before."""
         if self.listed_in:
             title = f"{self.key!r} has lost its session and cannot join {self._place} again"
             retry = BackgroundRetry(self.resource.client, title, also=(FolkmootError,))
@@ -299,7 +306,7 @@ class _Rejoin(Call[Any]):
         self._member, self._retry = member, retry
 
     def send(self) -> None:
-        """Queue it as the member's opening command."""
+        """Send this `join`, and record it as the member's current command."""
         self._member.call = self
         try:
             self.resource.client.issue(self)

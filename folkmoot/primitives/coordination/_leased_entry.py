@@ -1,7 +1,8 @@
 """A membership or registration that a lease owns.
 
-The client keeps nothing for it: the name is derived from the lease, so any process can update or
-remove it. Sessions only carry its commands, and a new session neither recreates nor removes it.
+The entry depends on no client state. Its name is explicit or derived from the lease, so any process
+that has the lease can update or remove it. Sessions only carry its commands, and a new session
+neither recreates nor removes the entry.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ V = TypeVar("V")
 
 
 def generated_name(prefix: str, lease: LeaseState, key: object) -> str:
-    """Return the name of a lease's entry with this key. It has the form of a session's."""
+    """Derive an entry's name from a lease and key, in the same format as for a session's entry."""
     digest = hashlib.sha256(str(key).encode(errors="surrogatepass")).digest()
     return f"{prefix}{lease.number}.{int.from_bytes(digest[:6])}"
 
 
 class LeaseFollower:
-    """While added to a lease, this client receives its events and learns of its renewals."""
+    """Makes this client receive a lease's events and learn of its renewals, without renewing it."""
 
     renews = False
 
@@ -39,24 +40,24 @@ class LeaseFollower:
         self._lease = lease
 
     def start(self) -> None:
-        """Follow the lease, before any command that is issued later."""
+        """Start following the lease. This takes effect before any command that is issued later."""
         if self._lease.ending is None:
             self._lease.add(self)
             self._lease.ask_in_background()
 
     def stop(self) -> None:
-        """Stop following it. Idempotent."""
+        """Stop following the lease. Idempotent."""
         self._lease.discard(self)
 
     def on_lapse(self) -> None:
-        """Continue: the lease may live on."""
+        """Keep following after the local deadline: another process may have renewed the lease."""
 
     def on_lease_ended(self, ending: Ending) -> None:
-        """Stop: there are no more events."""
+        """Stop following, because an ended lease has no more events."""
         self.stop()
 
     def on_revoking(self) -> None:
-        """Continue until the revocation is confirmed."""
+        """Keep following until the cluster confirms the revocation."""
 
 
 class LeasedEntry(Generic[V]):
@@ -72,7 +73,7 @@ class LeasedEntry(Generic[V]):
 
     @property
     def is_listed(self) -> bool:
-        """Whether this object has written it, and the lease cannot have expired."""
+        """Whether this object has written the entry, and the lease cannot have expired."""
         return self._has_joined and self.lease.remaining() > 0
 
     async def join(self, data: Encoded, left: Deadline) -> None:
@@ -102,13 +103,14 @@ class LeasedEntry(Generic[V]):
                 await resource.command(
                     GroupMachine.set, *args, fence=self.lease.scope(), timeout=left.seconds()
                 )
-            except ConditionFailed:  # it has changed, or it has another owner
+            except ConditionFailed:  # the entry has changed, or has another owner
                 refused_version = found[1]
             else:
                 self._has_joined = True
                 return
         self._has_joined = False
-        await self.lease.ask(Directory.inspect_lease, left=left)  # LeaseLost says more
+        # If the lease has ended, this raises LeaseLost, which is more informative than NotHeld.
+        await self.lease.ask(Directory.inspect_lease, left=left)
         raise NotHeld(
             f"lease {self.lease.number} has no entry {name!r} in {resource.type_name} "
             f"{resource.name!r}: call obtain() to add it"
@@ -123,7 +125,7 @@ class LeasedEntry(Generic[V]):
 
 
 class _Leave(Undo):
-    """A removal that is repeated in each new session, for at least one TTL."""
+    """A `leave` command that is resent if its session is lost, for at least one lease TTL."""
 
     __slots__ = ("_again", "_until")
 

@@ -1,10 +1,10 @@
-"""Barrier: so many parties wait for each other, and go on together. Again and again.
+"""A reusable barrier, similar to `asyncio.Barrier`. `barrier_machine.py` is the server side.
 
-WHAT IT PROMISES. All parties of a round go on from one entry of the log, each with a position of
-its own. Who is cancelled, or dies while it waits, is not counted any more: the others go on waiting
-for one in its place, and can `abort` if there will be none. It is as `asyncio.Barrier` is.
+Guarantees:
 
-The machine behind it is in `barrier_machine.py`.
+* One log entry releases all parties of a round, and gives each a distinct position.
+* A waiting party that is cancelled, or whose session ends, no longer counts. The others keep
+  waiting for a replacement. Call `abort()` if none will come.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class BarrierDescription:
 
     @classmethod
     def of(cls, found: BarrierState) -> BarrierDescription:
-        """Return what the cluster says."""
+        """Build a description from the result of the machine's `describe` query."""
         return cls(found["parties"], found["is_broken"], *Waits.all(found))
 
 
@@ -75,7 +75,7 @@ class Barrier(Waiting, Watchable):
 
     @staticmethod
     def configuration(parties: int) -> dict[str, int]:
-        """Return what a barrier is made with that waits for so many."""
+        """Validate `parties`, and return the configuration for a new barrier's machine."""
         config = {"parties": integer(parties, "parties", 1)}
         BarrierMachine(config)
         return config

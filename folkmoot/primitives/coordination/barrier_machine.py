@@ -1,12 +1,15 @@
-"""The barrier's replicated half: so many parties wait for each other, again and again.
+"""The barrier's state machine, which releases its waiters whenever `parties` have arrived.
 
-Pure: no I/O, no clock, no randomness. `barrier.py` is the other half.
+Pure: no I/O, no clock, no randomness. `barrier.py` is the client side.
 
-    commands   wait(request) -> [position, revision], or nil where it waits    abort()    reset()
+    state      the waiters in order of arrival, and whether the barrier is broken
+    commands   wait(request) -> [position, revision], or nil if the caller has to wait
+               abort()     reset()     withdraw(request)
     queries    describe()
-    events     changed [how many wait, whether it is broken]    to subscribers
-               done, to waiters (see `base/waiting_machine.py`): with a position, or with nil
-               where it was aborted or reset
+    events     changed [number of waiters, whether broken]    to watchers
+               done [request, position]    to waiters; the position is nil after abort or reset
+
+Invariants: there are always fewer waiters than `parties`, and none while the barrier is broken.
 """
 
 from __future__ import annotations
@@ -23,16 +26,16 @@ Parties = Annotated[int, Between(1, WAITERS_MAX)]
 
 
 class BarrierState(WaitersState):
-    """The answer of a barrier's `describe`."""
+    """The result of a barrier's `describe` query."""
 
     parties: int
     is_broken: bool
 
 
 class BarrierMachine(WaitingMachine):
-    """Fewer wait than there are parties, and nobody while it is broken.
+    """The replicated state of one barrier.
 
-    - Who leaves, or dies, is not counted any more, and another may come in its place.
+    - A party that withdraws or loses its session no longer counts, and a new one can replace it.
     """
 
     type_name = "barrier"
@@ -46,7 +49,10 @@ class BarrierMachine(WaitingMachine):
 
     @command
     def wait(self, context: Context, request: Request) -> tuple[int, int] | None:
-        """Wait for the others. The last to come has its answer at once."""
+        """Add the caller as a waiter or, if it is the last party, release the whole round.
+
+        The last party gets (position, revision) as its result. The others get a `done` event.
+        """
         if self._is_broken:
             raise BarrierBroken("the barrier was aborted: `reset` mends it")
         is_last = len(self._waits) + 1 == self._parties
@@ -66,8 +72,9 @@ class BarrierMachine(WaitingMachine):
 
     @command
     def abort(self, context: Context) -> None:
-        """Break it: who waits, and who comes, is told so."""
-        context.accept()  # it has no condition, so it refuses no transaction
+        """Break the barrier, so that current and future waits fail until `reset`."""
+        # Accept even if nothing changes, or an enclosing transaction would count as refused.
+        context.accept()
         if not self._is_broken:
             self._is_broken = True
             self.answer_all(context, None)
@@ -75,8 +82,9 @@ class BarrierMachine(WaitingMachine):
 
     @command
     def reset(self, context: Context) -> None:
-        """Begin anew: who waits is told that it is broken, and who comes then waits."""
-        context.accept()  # it has no condition, so it refuses no transaction
+        """Fail the current waits, and make the barrier usable for a new round."""
+        # Accept even if nothing changes, or an enclosing transaction would count as refused.
+        context.accept()
         if self._is_broken or self._waits:
             self._is_broken = False
             self.answer_all(context, None)
@@ -84,7 +92,7 @@ class BarrierMachine(WaitingMachine):
 
     @query
     def describe(self, context: QueryContext) -> BarrierState:
-        """Return how many wait for how many, and who."""
+        """Return the number of parties, whether the barrier is broken, and the waiters."""
         return {
             "parties": self._parties,
             "is_broken": self._is_broken,
@@ -92,19 +100,19 @@ class BarrierMachine(WaitingMachine):
         }
 
     def gone(self, context: Context) -> None:
-        """Tell subscribers that somebody does not wait any more."""
+        """Notify watchers that a waiter has left."""
         self._changed(context)
 
     def is_empty(self) -> bool:
-        """Say whether nobody waits, and it is not broken."""
+        """Return whether the barrier has no waiters and is not broken."""
         return not (self._waits or self._is_broken)
 
     def state(self) -> Any:
-        """Return whether it is broken, and who waits."""
+        """Return whether the barrier is broken, followed by the waiters."""
         return [self._is_broken, *self.waits()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Load the result of `state()`."""
         self._is_broken, *waits = data
         self.load_waits(waits)
 

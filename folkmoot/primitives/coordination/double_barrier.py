@@ -1,9 +1,12 @@
-"""DoubleBarrier: so many parties begin a piece of work together, and end it together.
+"""A barrier at which a fixed number of parties start a piece of work, and finish it, together.
 
-WHAT IT PROMISES. All parties of a round enter from one entry of the log, and none goes on behind
-the work before all have ended theirs. Who dies inside has left, so that nobody waits for the dead.
+Guarantees:
 
-The machine behind it is in `double_barrier_machine.py`.
+* One log entry admits all parties of a round.
+* `leave()` returns only when all parties of the round have left.
+* A party whose session ends counts as having left, so a crash does not block the others forever.
+
+`double_barrier_machine.py` is the server side.
 """
 
 from __future__ import annotations
@@ -59,13 +62,13 @@ class DoubleBarrierDescription:
 
     @classmethod
     def of(cls, found: DoubleBarrierState) -> DoubleBarrierDescription:
-        """Return what the cluster says."""
+        """Build a description from the result of the machine's `describe` query."""
         return cls(found["parties"], found["inside"], *Waits.all(found))
 
 
 @lazy_attrs.frozen
 class _Party:
-    """One that is inside."""
+    """The client's record of a party that has entered the barrier."""
 
     caller: ref[Any]
     """The task or thread that has entered."""
@@ -73,7 +76,9 @@ class _Party:
     number: int
     has_left: bool = False
     is_past: bool = False
-    """It has left an earlier round: only its own caller may still want to hear that all have."""
+    """Whether the party left in an earlier round. Only the task or thread that entered may then
+    resume its interrupted `leave()`.
+    """
 
 
 DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
@@ -94,7 +99,7 @@ class DoubleBarrier(Waiting, Watchable):
 
     @staticmethod
     def configuration(parties: int) -> dict[str, int]:
-        """Return what a double barrier is made with that waits for so many."""
+        """Validate `parties`, and return the configuration for a new double barrier's machine."""
         config = {"parties": integer(parties, "parties", 1)}
         DoubleBarrierMachine(config)
         return config
@@ -145,7 +150,7 @@ class DoubleBarrier(Waiting, Watchable):
         except BaseException as error:
             if isinstance(error, NotHeld):
                 if party is not None and party.has_left:
-                    return  # and so have all others meanwhile
+                    return  # all other parties have left since the interrupted `leave()`
                 raise
             self._leave_at_once(party)
             if party is not None:
@@ -158,9 +163,10 @@ class DoubleBarrier(Waiting, Watchable):
         _PARTIES.setdefault(self._resource, []).append(party)
 
     def _party(self) -> _Party | None:
-        """Take the party of this task or thread; or, where it has none, any (None: of the session).
+        """Remove and return the caller's party or, failing that, a current one of this session.
 
-        Raises NotHeld where its session was lost: then it has left.
+        Return None if the client knows of neither. Raise NotHeld if the party entered in a session
+        that has been lost, because the party then already counts as having left.
         """
         parties, me = _PARTIES.get(self._resource, []), ref(caller())
         mine = next((one for one in reversed(parties) if one.caller == me), None)
@@ -176,7 +182,7 @@ class DoubleBarrier(Waiting, Watchable):
         return found
 
     def _leave_at_once(self, party: _Party | None) -> None:
-        """Let a party be gone, if it is not; wait for nobody."""
+        """Make the party leave if it is still inside, without waiting for the other parties."""
         if party is not None:
             self._resource.undo(DoubleBarrierMachine.abandon, party.number)
 
@@ -221,7 +227,7 @@ class DoubleBarrier(Waiting, Watchable):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Leave. Who leaves by an error or a cancellation waits for nobody."""
+        """Leave the barrier. After an error or cancellation, do not wait for the other parties."""
         if error is None:
             await self.leave()
         else:
@@ -230,4 +236,4 @@ class DoubleBarrier(Waiting, Watchable):
 
 
 _PARTIES: WeakKeyDictionary[ResourceHandle, list[_Party]] = WeakKeyDictionary()
-"""Those of this client that are inside, or have left and did not wait for the others."""
+"""For each barrier handle, the parties that are inside or whose `leave()` was interrupted."""

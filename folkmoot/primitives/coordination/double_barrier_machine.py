@@ -1,13 +1,19 @@
-"""The double barrier's replicated half: parties begin together, and end together.
+"""The double barrier's state machine.
 
-Pure: no I/O, no clock, no randomness. `double_barrier.py` is the other half.
+Pure: no I/O, no clock, no randomness. `double_barrier.py` is the client side.
 
-    commands   enter(request) -> nil; its event has the request, which is the party inside
-               leave(request, party or 0: any) -> [0, revision], or nil: it waits
-               abandon(request): withdraw, or leave where that party is inside
+A party is identified by its session and the request number of its `enter` command.
+
+    state      the parties that wait to enter, that are inside, and that have left in this round
+    commands   enter(request) -> nil; a `done` event follows when the party is admitted
+               leave(request, party) -> [0, revision], or nil if others are still inside
+               abandon(request) -> whether the party was waiting or inside
     queries    describe()
-    events     changed [how many wait to enter, how many are inside]    to subscribers
-               done, as `base/waiting_machine.py` has it, to who waited
+    events     changed [number waiting to enter, number inside]    to watchers
+               done [request, party]    completes `enter`
+               done [request, 0]        completes `leave`
+
+Invariant: exactly `parties` parties enter together, and only when no party is inside.
 """
 
 from __future__ import annotations
@@ -24,17 +30,17 @@ from folkmoot.primitives.coordination.barrier_machine import Parties
 
 
 class DoubleBarrierState(WaitersState):
-    """The answer of a double barrier's `describe`."""
+    """The result of a double barrier's `describe` query."""
 
     parties: int
     inside: int
 
 
 class DoubleBarrierMachine(WaitingMachine):
-    """Who waits to enter, who is inside, and who waits for those to leave.
+    """The replicated state of one double barrier.
 
-    - Nobody enters while somebody of the round before is inside.
-    - Who dies inside has left.
+    - No party enters while a party of the previous round is inside.
+    - A party whose session ends while it is inside counts as having left.
     """
 
     type_name = "double_barrier"
@@ -45,23 +51,25 @@ class DoubleBarrierMachine(WaitingMachine):
         super().__init__(config)
         self._parties: int = config.get("parties", 1)
         self._inside: dict[int, dict[int, None]] = {}
-        """By session: its parties that are inside, by the requests with which they entered."""
+        """The parties inside, by session and then by the request number of their `enter`."""
         self._left: dict[int, dict[int, int]] = {}
-        """Likewise: those of this round that have left, while others are inside, each with its last
-        request, which waits for those; 0: it does not wait.
+        """The parties that have left in the current round, by session and then by party number. The
+        value is the party's latest `leave` request, or 0 if it does not wait for the others.
         """
 
     @command
     def enter(self, context: Context, request: Request) -> None:
-        """Wait for the others; then all are inside. Always answered by an event."""
+        """Queue a party to enter. Even the last party learns of its admission by an event."""
         self.let_wait(context, request)
         self._settle(context)
 
     @command
     @frees
     def leave(self, context: Context, request: Request, party: int = 0) -> tuple[int, int] | None:
-        """Leave, and wait for the others to do so: also one that has left already, whose last
-        request counts.
+        """Make a party leave, and complete the request when all parties have left.
+
+        A `party` of 0 selects any of the session's parties inside. If the party has already left in
+        this round, this request replaces its previous one.
         """
         session = context.session
         mine = self._inside.get(session, {})
@@ -81,7 +89,7 @@ class DoubleBarrierMachine(WaitingMachine):
 
     @query
     def describe(self, context: QueryContext) -> DoubleBarrierState:
-        """Return how many wait for how many, and how many are inside."""
+        """Return the required number of parties, the number inside, and the waiters."""
         return {
             "parties": self._parties,
             "inside": self._count(),
@@ -91,7 +99,7 @@ class DoubleBarrierMachine(WaitingMachine):
     @command
     @frees
     def abandon(self, context: Context, request: int) -> bool:
-        """Take back an `enter`: also where all have entered meanwhile."""
+        """Undo an `enter`: withdraw the party if it waits, or make it leave if it is inside."""
         if request in self._inside.get(context.session, ()):
             context.accept()
             self._remove(context.session, request)
@@ -100,7 +108,7 @@ class DoubleBarrierMachine(WaitingMachine):
         return self.withdraw(context, request)
 
     def gone(self, context: Context) -> None:
-        """Tell subscribers that somebody does not wait any more."""
+        """Notify watchers that a waiter has left."""
         self._changed(context)
 
     def owned_by(self, session: int) -> dict[str, int]:
@@ -108,28 +116,28 @@ class DoubleBarrierMachine(WaitingMachine):
         return {"inside": len(self._inside.get(session, ())), **super().owned_by(session)}
 
     def keeps_open(self, context: Context, session: int) -> bool:
-        """Say whether a party of the session is inside."""
+        """Return whether a party of the session is inside."""
         return session in self._inside
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Let its parties be gone: those who wait for them to leave go on."""
+        """Remove the session's parties, and finish the round if they were the last inside."""
         super().session_ended(context, session)
         self._left.pop(session, None)
         if self._inside.pop(session, None):
             self._settle(context)
 
     def is_empty(self) -> bool:
-        """Say whether nobody waits, and nobody is inside."""
+        """Return whether no party is waiting or inside."""
         return not (self._waits or self._inside)
 
     def state(self) -> Any:
-        """Return who is inside, who leaves, and who waits."""
+        """Return the parties that are inside, that have left, and that wait to enter."""
         inside = [[session, *parties] for session, parties in self._inside.items()]
         left = [[session, *parties.items()] for session, parties in self._left.items()]
         return [inside, left, *self.waits()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Load the result of `state()`."""
         inside, left, *waits = data
         self._inside = {session: dict.fromkeys(parties) for session, *parties in inside}
         self._left = {session: dict(parties) for session, *parties in left}
@@ -143,7 +151,10 @@ class DoubleBarrierMachine(WaitingMachine):
         self._left.setdefault(session, {})[party] = 0
 
     def _settle(self, context: Context) -> None:
-        """Let go on who has left, if nobody is inside; and enter who waits, if they are enough."""
+        """Advance to the next round if no party is inside, and notify watchers in any case.
+
+        Advancing completes the pending `leave` requests, and admits new parties if enough wait.
+        """
         if not self._inside:
             left, self._left = self._left, {}
             for session, parties in left.items():

@@ -1,21 +1,23 @@
-"""Election: one leader among many candidates, by priority and then first come, first served.
+"""Leader election for applications. `election_machine.py` is the server side.
 
-WHAT IT PROMISES. At any index of the log at most one candidate leads, and each reign has a fencing
-token above all before it. A reign ends by resignation, by an operator's eviction, or with its
-session, and in that same entry the first candidate in the queue leads (or soon, where the session
-had thousands of resources open). Candidacies are part of the
-replicated state: listed in order, and withdrawn by cancellation, by timeout (on log time), or with
-their session. A newcomer of higher priority passes those who wait and never deposes the leader.
+A term in this module is one candidate's period of leadership, and is unrelated to Raft's terms.
 
-GUARDED CODE. What runs "while leader" (`lead`, `run`) is cancelled before the cluster can elect a
-candidate of another session; then LeadershipLost is raised. A transfer and `resign` are orderly as
-well: the leader's code is cancelled first, and the leadership passes when it has ended. Only an
-eviction does not wait, which is what it is for.
+Guarantees:
 
-WHAT IT DOES NOT. What a leader has sent elsewhere may arrive after its reign. Pass the token on;
-this toolkit's own writes take `fence=term`.
+* At any log index, at most one candidate leads. Each term has a higher fencing token than the last.
+* Candidates are elected by priority, and then in order of arrival, unless one is promoted. A new
+  candidate with a higher priority overtakes waiting candidates, but never displaces the leader.
+* The queue is replicated, so it survives a failover. A candidate leaves it on cancellation, on its
+  timeout (in log time), or when its session ends.
+* A term ends by resignation, by eviction, or with its session. The same log entry elects the first
+  waiting candidate. If an ended session had thousands of resources open, a later entry may do so.
+* If the session is about to expire, code under `lead()` or `run()` is cancelled before the cluster
+  can elect a candidate of another session. `lead()` then raises `LeadershipLost`.
+* `Election.resign()` and `transfer_to()` also cancel the leader's code first, and the successor is
+  elected when that code has exited. `evict()` does not wait, so that it can remove a stuck leader.
 
-The machine behind it is in `election_machine.py`.
+A write that a leader has sent to another system may arrive after its term has ended. Send the token
+with each write, so that the receiver can reject it. For Folkmoot's own writes, pass `fence=term`.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ V = TypeVar("V")
 R = TypeVar("R")
 
 _RELEASE_S = 2.0
-"""So long `resign` waits for the release of a term that guards no body."""
+"""How long `resign` waits for the release of a term that guards no block."""
 
 
 @lazy_attrs.frozen
@@ -143,7 +145,7 @@ class Vacant:
 
     token: int
     cause: str
-    """One of `"resigned"`, `"evicted"` and `"expired"`."""
+    """One of `"resigned"`, `"evicted"`, `"expired"` and `"handed over"`."""
     revision: int
 
 
@@ -335,7 +337,7 @@ class Campaign(Generic[V]):
 
 
 def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Awaitable[None]]:
-    """Return an async function that calls a regular or async one, if there is one."""
+    """Wrap a regular or async callback in an async function, which does nothing for None."""
     if function is not None:
         check_callback(function)
 
@@ -553,7 +555,7 @@ class Election(Proxy, Watchable, Generic[V]):
         integer(priority, "priority")
         lease_request(self._client, lease, is_exclusive=True)
         _encode(self._values, value)
-        self._resource.target.codec.pending = None  # it is not sent yet
+        self._resource.target.codec.pending = None  # the value was encoded only to validate it
         acquire = partial(self.acquire, value=value, priority=priority, lease=lease)
         return Nomination(self._resource, acquire, lease)
 
@@ -618,8 +620,10 @@ class Election(Proxy, Watchable, Generic[V]):
         left, call = Deadline(timeout), self._resource.send(ElectionMachine.resign, number, True)
         count = await call.wait(left.seconds())
         if count and claim is not None and claim.answer and number in (None, claim.answer[0]):
-            claim.revoke(Ending("resigned", call.index))  # its event follows the answer
-            if claim.owner is None:  # no block has to end first, so the next read must show it
+            # Revoke now, because the `revoked` event arrives only after the response.
+            claim.revoke(Ending("resigned", call.index))
+            # With no block to stop, wait for the release, so that the caller's next read sees it.
+            if claim.owner is None:
                 wait_s = _RELEASE_S if (left_s := left.seconds()) is None else left_s
                 withdrawal = self._resource.undo(self._words.withdraw, claim.key)
                 with suppress(FolkmootError):
@@ -764,7 +768,10 @@ class Election(Proxy, Watchable, Generic[V]):
 
 
 def _is_of_the_loss(error: BaseException | None) -> bool:
-    """Whether what came out of a cancelled function only says that the session was lost."""
+    """Return whether the loss of leadership explains the error of a cancelled function.
+
+    That is assumed if there is no error, or only FolkmootErrors other than UsageError.
+    """
     if isinstance(error, BaseExceptionGroup):
         return all(_is_of_the_loss(part) for part in error.exceptions)
     return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))

@@ -1,22 +1,26 @@
-"""The election's replicated half: who leads, who waits in which order, what each command does.
+"""The election's state machine: a `HeldMachine` whose single grant is the leadership.
 
-Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `election.py` is the other half,
-and says what a user may rely on.
+Pure: no I/O, no clock, no randomness. `election.py` is the client side, and states the guarantees.
 
-At any index of the log at most one candidate leads, and each reign has a token above all before it.
-When a leader goes, the first candidate in the queue leads from that same entry on. The queue is
-ordered by priority, and then first come, first served; a newcomer never deposes the leader.
-
-    commands   campaign(request, value, priority, timeout_ms) -> [candidate, token or 0]
+    state      the leader and the queue of candidates, each with a number, priority and value;
+               the last fencing token
+    commands   campaign(request, value, priority, timeout_ms) -> [candidate, token or 0], or []
                withdraw(request)     resign(candidate or nil, orderly) -> count
-               proclaim(token, value)
+               proclaim(token, value) -> revision
                promote(candidate)    transfer(candidate)    evict(candidate)    (un)subscribe
     queries    leader()   describe()
-    events     to a claim's owner: see `base/grant_queue.py`; to subscribers, each about one reign:
-               elected LEADER    changed LEADER    vacant [token, cause]
-               LEADER: [token, value, since, session, client, candidate]
-               to subscribers of the key "candidates": joined CANDIDATE    left candidate
-               CANDIDATE: [candidate, value, priority, since, session, client]
+    events     to a candidate's owner: see `base/grant_queue.py`
+               to watchers: elected `Reign`    changed `Reign`    vacant [token, cause]
+               to watchers of the key "candidates": joined `Waiting`    left candidate
+
+`candidate` is a candidate's number. `Reign` and `Waiting` are the tuples defined below.
+
+Invariants:
+
+* At most one candidate leads, and each leadership term has a higher token than the last.
+* The log entry that ends a term also elects the first waiting candidate, except in a hand-over.
+* The queue has promoted candidates first, and is otherwise ordered by priority and then by arrival.
+* A new candidate never displaces the leader.
 """
 
 from __future__ import annotations
@@ -34,21 +38,21 @@ PRIORITY_MAX = 1 << 31
 Priority = Annotated[int, Between(-PRIORITY_MAX, PRIORITY_MAX)]
 CANDIDATES_LISTED_MAX = 1000
 LISTED_BYTES_MAX = 256 << 10
-"""`describe` lists so many candidates, or so many bytes of values, and says how many there are."""
+"""The limit on the total size of the waiting candidates' values that `describe` lists."""
 CANDIDATES = "candidates"
-"""The key that is watched by those who want to know who waits."""
+"""The subscription key for events about the queue of candidates."""
 _CAUSES = {"released": "resigned"}
-"""What a leader's giving back is called."""
+"""Translates the base class's causes for `vacant` events: a release is called a resignation."""
 
 
 Reign = tuple[int, bytes, int, int, str, int]
-"""Who leads: token, value, since (log time, ms), session, client's name, candidate."""
+"""A leader: token, value, start of term (log time, ms), session, client name, candidate number."""
 Waiting = tuple[int, bytes, int, int, int, str]
-"""Who waits: candidate, value, priority, since (log time, ms), session, client's name."""
+"""A waiting candidate: number, value, priority, arrival (log time, ms), session, client name."""
 
 
 class ElectionState(TypedDict):
-    """The answer of an election's `describe`."""
+    """The result of an election's `describe` query."""
 
     time: int
     """Log time, in ms."""
@@ -58,7 +62,7 @@ class ElectionState(TypedDict):
 
 
 class _Candidates(GrantQueue):
-    """Tells who watches the candidates that one waits no longer."""
+    """A grant queue that sends watchers a `left` event whenever a candidate stops waiting."""
 
     __slots__ = ("_subscriptions",)
 
@@ -73,7 +77,7 @@ class _Candidates(GrantQueue):
 
 
 class ElectionMachine(HeldMachine):
-    """The replicated state of one election. A candidate's number is the order of its claim.
+    """The replicated state of one election. A candidate's number is its `Claim.order`.
 
     - Candidates wait only while there is a leader.
     """
@@ -95,7 +99,12 @@ class ElectionMachine(HeldMachine):
         priority: Priority,
         timeout_ms: Milliseconds | None,
     ) -> list[int]:
-        """Lead, or wait for it; returns [candidate, token], [candidate, 0] or, not waiting, []."""
+        """Add a candidate, and elect it if there is no leader.
+
+        Return [candidate number, token] if it leads, [candidate number, 0] if it waits, or [] if it
+        was not queued, as with a `timeout_ms` of 0. A lease's repeated request continues its
+        existing candidate, and a session that was handed the leadership adopts it.
+        """
         if context.folkmoot_attempt is not None and (
             claim := self._grants.repeat(context, request, timeout_ms)
         ):
@@ -119,10 +128,10 @@ class ElectionMachine(HeldMachine):
     @command
     @frees
     def resign(self, context: Context, candidate: int | None = None, orderly: bool = False) -> int:
-        """End one candidacy of the session, or all, and tell the tasks that wait or lead by it.
+        """Withdraw one of the session's candidates, or all if None, and return how many.
 
-        `orderly`: a leader is asked to end its work first. Older clients did not ask for that,
-        and their entries must go on doing what they did.
+        With `orderly`, a leader is asked to stop and release instead of being removed at once.
+        Older clients omit the argument, and their log entries must replay with the same effect.
         """
         if candidate is None:
             mine = self._grants.of_session(context.session)
@@ -132,7 +141,7 @@ class ElectionMachine(HeldMachine):
         if mine:
             context.accept()
         holder = self._grants.holder
-        # Those who wait go first, so that the session does not succeed itself on its way out.
+        # Remove the waiting candidates first, so that none of them succeeds the resigning leader.
         self._grants.eject_all(context, [one for one in mine if one is not holder], "resigned")
         if holder in mine and orderly:
             self._ask_to_go(context, holder, "resigned")
@@ -152,7 +161,7 @@ class ElectionMachine(HeldMachine):
     @command
     @operates
     def promote(self, context: Context, candidate: int) -> bool:
-        """Put a waiting candidate at the head of the queue; False where it does not wait."""
+        """Move a candidate to the head of the queue. Return False if it is not waiting."""
         claim = self._waiting(candidate)
         if claim is not None:
             context.accept()
@@ -162,10 +171,11 @@ class ElectionMachine(HeldMachine):
     @command
     @operates
     def transfer(self, context: Context, candidate: int) -> bool:
-        """Put a candidate at the head, and ask the leader to end its work and resign.
+        """Promote a waiting candidate, and ask the leader to resign.
 
-        The leadership passes with the leader's resignation (or its session), so never before the
-        leader's code has ended. Who does not listen can be evicted.
+        Return False if the candidate is not waiting. Otherwise it is elected when the leader has
+        stopped its work and released, or its session has ended. An unresponsive leader can be
+        evicted.
         """
         claim = self._waiting(candidate)
         if claim is None:
@@ -181,7 +191,7 @@ class ElectionMachine(HeldMachine):
     @frees
     @operates
     def evict(self, context: Context, candidate: int) -> bool:
-        """End a candidacy, waiting or leading, at once; False where there is none."""
+        """Remove a waiting or leading candidate immediately. Return whether it existed."""
         claim = self._grants.numbered(candidate)
         if claim is not None:
             context.accept()
@@ -190,13 +200,13 @@ class ElectionMachine(HeldMachine):
 
     @query
     def leader(self, context: QueryContext) -> Reign | None:
-        """Return who leads, or None."""
+        """Return the current leader, or None."""
         holder = self._grants.holder
         return None if holder is None else _leader(context, holder)
 
     @query
     def describe(self, context: QueryContext) -> ElectionState:
-        """Say who leads, who waits in which order, and since when."""
+        """Return the leader, the number of waiting candidates, and the first of them in order."""
         holder = self._grants.holder
         return {
             "time": context.time,
@@ -206,17 +216,17 @@ class ElectionMachine(HeldMachine):
         }
 
     def granted(self, context: Context, claims: Sequence[Claim]) -> None:
-        """Tell who leads from this entry on."""
+        """Notify watchers of the new leader."""
         if self._subscriptions:
             self.tell(context, "elected", _leader(context, claims[0]))
 
     def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
-        """Tell that a reign has ended."""
+        """Notify watchers that a leadership term has ended."""
         self.tell(context, "vacant", [claims[0].token, _CAUSES.get(cause, cause)])
 
     def _ask_to_go(self, context: Context, holder: Claim, cause: str) -> None:
-        """Have the leader end its work; the leadership passes when it has."""
-        if holder.until == INHERITED:  # nobody works under it yet
+        """Ask the leader to stop its work and release the leadership."""
+        if holder.until == INHERITED:  # handed over but not adopted, so there is no work to stop
             self._end(context, holder)
         else:
             self._grants.revoke(context, holder, cause)
@@ -227,7 +237,7 @@ class ElectionMachine(HeldMachine):
 
 
 def _first(queue: Iterable[Claim]) -> list[Claim]:
-    """Return the first of those who wait, as many as are listed: one at least."""
+    """Return the first candidates, within the limits of `describe`. The very first always fits."""
     found: list[Claim] = []
     size_bytes = 0
     for claim in queue:

@@ -1,10 +1,11 @@
-"""Group: who is there, what each says of itself, messages to members, and who does what.
+"""Group membership, with messages and work assignment. `group_machine.py` is the server side.
 
-WHAT IT PROMISES. A member is there from the entry in which it joins to the one in which it leaves,
-or in which its session ends. All see members come and go in the same order. Where the session alone
-was lost, the member joins again under the next one, with its name.
+Guarantees:
 
-The machine behind it is in `group_machine.py`.
+* A member is listed from the log entry in which it joins until it leaves or its session ends. A
+  member that joined for a lease ends with the lease instead.
+* All clients see members join and leave in the same order.
+* If a client outlives its session, its members rejoin in the next session under the same names.
 """
 
 from __future__ import annotations
@@ -245,7 +246,10 @@ class Group(Mapped[V], Watchable, Generic[V]):
 
 
 def _weight(name: str, key: str) -> bytes:
-    """Return how much a member wants a key: the one with the greatest weight has it."""
+    """Return a member's rendezvous hash for a key.
+
+    The key goes to the member with the highest hash among those whose share is not yet full.
+    """
     if isinstance(key, str):
         key = str.__str__(key)  # an enum member would format as its name
     return hashlib.blake2b(f"{name}\0{key}".encode(), digest_size=8).digest()
@@ -262,13 +266,13 @@ class _Inbox:
         self._values: Values[Any] = Values(bytes_max=lambda: 0, where=f"message to {name!r}")
 
     def change(self, event: WatchEvent) -> GroupMessage:
-        """Return what the reader gets."""
+        """Decode a `message` or `broadcast` event."""
         sender, data = event.payload[-2:]
         for_all = event.kind == "broadcast"
         return GroupMessage(self._values.decode_among("", data), sender, for_all, event.index)
 
     async def present(self, since: int, backlog: WatchBacklog) -> Resync[None]:
-        """Say that some may have been missed."""
+        """Return a `Resync` to report missed messages. It is empty: messages are not stored."""
         _, index = await self._resource.query(
             GroupMachine.size, consistency=Consistency.SEQUENTIAL, at_least=since
         )

@@ -1,14 +1,20 @@
-"""The group's replicated half: a map from names to what members say of themselves.
+"""The group's state machine: a map from member names to their published values.
 
-Pure: no I/O, no clock, no randomness. `group.py` is the other half.
+Pure: no I/O, no clock, no randomness. `group.py` is the client side.
 
-    commands   those of a map; join(name, value, request) -> [name, revision]
-               leave(name, request)      send(member or "", sender, message) -> how many there were
-    events     those of a map; message [member, sender, message], to its session, and
-               broadcast [sender, message], to the sessions of all members
+    state      a map, with the owning session or lease of each entry
+    commands   the map's commands, and:
+               join(name, value, request) -> [name, revision]      leave(name, request)
+               send(member or "" for all, sender, message) -> the number of members addressed
+    events     the map's events, and:
+               message [member, sender, message]    to the member's session
+               broadcast [sender, message]          to the sessions of all members
 
-A name that is "", or ends with "/", gets "SESSION.REQUEST" behind it. So a client can take back a
-`join` of which it has heard nothing.
+Invariant: a member has one owner, and no other session can join under its name while that owner is
+alive.
+
+If a name is empty or ends with "/", the machine appends "SESSION.REQUEST". `leave` derives the same
+name, so a client can undo a `join` whose response it never received.
 """
 
 from __future__ import annotations
@@ -21,7 +27,7 @@ from folkmoot.primitives.maps.map_machine import ANY, MINE, MapMachine
 
 
 class GroupMachine(MapMachine):
-    """Members by their names. Each goes with the session that has joined it."""
+    """The members of one group, by name. Each is removed when its session or lease ends."""
 
     type_name = "group"
     can_be_tried = True
@@ -29,7 +35,10 @@ class GroupMachine(MapMachine):
 
     @command
     def join(self, context: Context, name: Key, value: Value, request: int = 0) -> tuple[str, int]:
-        """Enter a member, or what it says now, if it is of the same session."""
+        """Add a member, or update its value if the calling session already owns it.
+
+        Return the full name and the revision. Raise ConditionFailed if the name is in use.
+        """
         name = _full(context, name, request)
         owner = self._owners.get(name, 0)
         if name in self._values and owner != context.session and not self._is_left(context, owner):
@@ -44,7 +53,7 @@ class GroupMachine(MapMachine):
     @command
     @frees
     def leave(self, context: Context, name: str, request: int = 0) -> bool:
-        """Remove a member of the session; say whether there was one."""
+        """Remove a member if the calling session owns it, and return whether it was removed."""
         name = _full(context, name, request)
         if self._owners.get(name) != context.session:
             return False
@@ -65,7 +74,7 @@ class GroupMachine(MapMachine):
         return len(self._owners)
 
     def _is_left(self, context: Context, owner: int) -> bool:
-        """Say whether a member's session has ended, of which this has not heard yet."""
+        """Return whether a member's owner has ended, although the member is not yet removed."""
         return bool(owner) and not context.lives(owner)
 
 

@@ -1,9 +1,10 @@
-"""Latch: tasks wait until others have counted it down to 0.
+"""A countdown latch. `latch_machine.py` is the server side.
 
-WHAT IT PROMISES. The count is decided on the servers: who waits goes on from the very entry that
-made it 0, also if it is reset right after. Each `count_down` that was answered counts once.
+Guarantees:
 
-The machine behind it is in `latch_machine.py`.
+* The log entry that brings the count to 0 releases all current waiters, even if the latch is reset
+  immediately afterwards.
+* Each successful `count_down()` counts exactly once. Calls with the same key count once in total.
 """
 
 from __future__ import annotations

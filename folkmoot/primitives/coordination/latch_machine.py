@@ -1,14 +1,20 @@
-"""The latch's replicated half: how much was counted, of how much, and who waits for the rest.
+"""The latch's state machine.
 
-Pure: no I/O, no clock, no randomness. `latch.py` is the other half.
+Pure: no I/O, no clock, no randomness. `latch.py` is the client side.
 
-Who counts and who waits need not know of each other, nor come in an order: the total is what the
-first command says that has one. It may come last.
+The first command that includes a `total` sets the initial count. Clients can count down or wait
+before that, so they can start in any order.
 
-    commands   count_down(n, key, total) -> the rest, or nil while the total is not known
-               wait(request, total) -> [0, revision], or nil     reset(total)
+    state      the total if known, the amount counted down, the idempotency keys, and the waiters
+    commands   count_down(n, key, total) -> the remaining count, or nil if the total is unknown
+               wait(request, total) -> [0, revision], or nil if the caller has to wait
+               reset(total)     withdraw(request)
     queries    describe()
-    events     changed REST              to subscribers; who waited: see `base/waiting_machine.py`
+    events     changed, with the remaining count    to watchers
+               done [request, 0]                    to waiters
+
+Invariants: there are no waiters while the remaining count is 0, and only `reset` changes a total
+that has been set.
 """
 
 from __future__ import annotations
@@ -23,19 +29,19 @@ from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachin
 
 COUNT_MAX = 1 << 53
 KEYS_MAX = 10_000
-"""Keys that one latch counts; all of them are one record of a compaction."""
+"""The most idempotency keys of one latch. They must all fit in one snapshot record."""
 Count = Annotated[int, Between(0, COUNT_MAX)]
 
 
 class LatchState(WaitersState):
-    """The answer of a latch's `describe`."""
+    """The result of a latch's `describe` query."""
 
     count: int | None
     done: int
 
 
 class LatchMachine(WaitingMachine):
-    """Nobody waits while as much is counted as there is in all.
+    """The replicated state of one latch.
 
     - `_done` is at least the number of `_keys`.
     """
@@ -54,13 +60,16 @@ class LatchMachine(WaitingMachine):
     def count_down(
         self, context: Context, n: Count = 1, key: Key = "", total: Count | None = None
     ) -> int | None:
-        """Count `n`, or 1 for a key that was not counted. Returns the rest."""
+        """Count down by `n`, unless `key` was already counted.
+
+        Return the remaining count, or None if the total is not known yet.
+        """
         self._check(total)
         if key and key in self._keys:
             n = 0
         elif key and len(self._keys) >= KEYS_MAX:
             raise LimitExceeded(f"{KEYS_MAX} keys were counted: count more without keys")
-        context.accept()  # also a key that comes again: its transaction is to go on
+        context.accept()  # even for a repeated key, so that an enclosing transaction proceeds
         if n or self._is_news(total):
             if key and n:
                 self._keys[key] = None
@@ -71,8 +80,9 @@ class LatchMachine(WaitingMachine):
 
     @command
     def reset(self, context: Context, total: Count) -> None:
-        """Count anew, and up to so much."""
-        context.accept()  # it has no condition, so it refuses no transaction
+        """Restart the countdown from `total`, and forget the counted keys."""
+        # Accept even if nothing changes, or an enclosing transaction would count as refused.
+        context.accept()
         if (self._total, self._done) != (total, 0):
             self._total, self._done, self._keys, self._keys_bytes = total, 0, {}, 0
             self._changed(context, None)
@@ -81,7 +91,7 @@ class LatchMachine(WaitingMachine):
     def wait(
         self, context: Context, request: Request, total: Count | None = None
     ) -> tuple[int, int] | None:
-        """Wait until all is counted."""
+        """Complete the request now if the remaining count is 0, or else keep it waiting."""
         self._check(total)
         rest = self._rest() if self._total is not None else _rest(total, self._done)
         is_news = self._is_news(total)
@@ -95,7 +105,7 @@ class LatchMachine(WaitingMachine):
 
     @query
     def describe(self, context: QueryContext) -> LatchState:
-        """Return the rest, what was counted, and who waits."""
+        """Return the remaining count, the amount counted down, and the waiters."""
         return {
             "count": self._rest(),
             "done": self._done,
@@ -103,25 +113,28 @@ class LatchMachine(WaitingMachine):
         }
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy what was counted: all keys, since their number decides whether one more fits."""
+        """Copy the counts into `empty` for a transaction's dry run. Return whether that suffices.
+
+        All keys are copied, because their number decides whether one more is allowed.
+        """
         empty._total, empty._done, empty._keys = self._total, self._done, self._keys.copy()
         return all(name == "count_down" for name, _ in commands)
 
     @property
     def stored_bytes(self) -> int:
-        """What the keys take."""
+        """The size of the idempotency keys."""
         return self._keys_bytes
 
     def is_empty(self) -> bool:
-        """Say whether nothing was counted or said, and nobody waits."""
+        """Return whether the latch has no total, has not been counted down, and has no waiters."""
         return self._total is None and not self._done and not self._waits
 
     def state(self) -> Any:
-        """Return what was counted, and who waits."""
+        """Return the total, the amount counted down, the keys and the waiters."""
         return [self._total, self._done, list(self._keys), *self.waits()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Load the result of `state()`."""
         self._total, self._done, keys, *waits = data
         self._keys, self._keys_bytes = dict.fromkeys(keys), sum(map(_bytes_of, keys))
         self.load_waits(waits)

@@ -1,10 +1,13 @@
-"""Registry: which instances of a service are there, where, and whether they are healthy.
+"""Service discovery: the addresses and health of each service's instances.
 
-WHAT IT PROMISES. An instance is listed from the entry that registers it to the one in which it
-leaves, or its session ends: a process that dies is gone after the session's timeout, 5 s. Where the
-session alone was lost, it is registered again under the next one.
+Guarantees:
 
-The machine behind it is in `registry_machine.py`.
+* An instance is listed from the log entry that registers it until it leaves or its session ends. A
+  crashed process thus disappears when its session expires. An instance that was registered for a
+  lease ends with the lease instead.
+* If a client outlives its session, its instances are registered again in the next session.
+
+`registry_machine.py` is the server side.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 TURNS_MAX = 1000
-"""For so many services a proxy remembers whose turn it is."""
+"""The most services for which a proxy remembers the round-robin position of `pick()`."""
 _OWNERS_AT_ONCE = 100
 
 
@@ -94,7 +97,9 @@ class Registry(Mapped[Instance], Watchable):
         super().__init__(resource, Instance)
         self._turns: dict[str, int] = {}
         self._healthy: dict[str, tuple[tuple[int, int], list[Instance]]] = {}
-        """For services in `_turns`: a fingerprint, and the healthy instances that it identifies."""
+        """The cache of `pick()`: by service, the server's fingerprint of the instances, and the
+        healthy ones among them. It covers only services in `_turns`.
+        """
 
     def register(
         self,
@@ -177,7 +182,8 @@ class Registry(Mapped[Instance], Watchable):
     async def _candidates(self, service: str, options: ReadOptions) -> list[Instance]:
         """Return the healthy instances, from the cache if the servers confirm it is current."""
         _prefix(service)
-        if service not in self._turns:  # an object that picks only once needs only one query
+        # Skip the cache on the first pick, so that a proxy that is used once makes one query.
+        if service not in self._turns:
             return await self.instances(service, **options)
         left = Deadline(options.get("timeout"))
         try:
@@ -191,7 +197,8 @@ class Registry(Mapped[Instance], Watchable):
             return cached[1]
         values = await self._values_of(service, {**options, "timeout": left.seconds()})
         found = _instances(values, unhealthy=False)
-        # If an instance registered between the two queries, the fingerprint returns when it leaves.
+        # Cache only if the counts match. If an instance registered between the two queries, the old
+        # fingerprint would match again once it left, and the cache would still list it.
         if fingerprint is not None and fingerprint[0] == len(values) and service in self._turns:
             self._healthy[service] = fingerprint, found
         return found
@@ -290,19 +297,19 @@ class Registry(Mapped[Instance], Watchable):
 
 
 class _Service(Range):
-    """The instances of one service: not those of "api/v2" for "api"."""
+    """The keys of one service's instances. The range for "api" excludes the service "api/v2"."""
 
     def __contains__(self, key: str) -> bool:
         return key.rpartition("/")[0] + "/" == self.prefix
 
 
 class _ServiceWatch(Watch[MapChange[Instance]]):
-    """A watch of one service. The servers send all that has its prefix."""
+    """A watch of one service. The servers filter only by prefix, so it drops nested services."""
 
     source: MapSource[Instance]
 
     def take(self, event: WatchEvent) -> None:
-        """Buffer an event, unless it is of another service."""
+        """Buffer an event, unless it belongs to another service."""
         if event.kind == "cleared" or event.payload[0] in self.source.where:
             super().take(event)
 
@@ -318,6 +325,6 @@ def _prefix(service: object) -> str:
 
 
 def _age(name: str) -> tuple[int, ...]:
-    """Return what sorts instances by the sessions that have registered them."""
+    """Return an instance's sort key: the numbers in its name, starting with its owner's ID."""
     parts = name.rpartition("/")[2].split(".")
     return tuple(int(part) if part.isdecimal() else 0 for part in parts)

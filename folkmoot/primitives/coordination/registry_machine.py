@@ -1,6 +1,13 @@
-"""The registry's replicated half: a group whose members are called "SERVICE/NUMBER".
+"""The registry's state machine: a group whose members are named "SERVICE/NUMBER".
 
-Pure: no I/O, no clock, no randomness. `registry.py` is the other half.
+Pure: no I/O, no clock, no randomness. `registry.py` is the client side.
+
+    state      the group's members, and a fingerprint of each service's instances
+    commands   see `group_machine.py`
+    queries    the map's queries, fingerprint(service) and folkmoot_owners(keys)
+    events     see `group_machine.py`
+
+Invariant: the fingerprints depend only on the current entries, so a restore rebuilds them.
 """
 
 from __future__ import annotations
@@ -13,7 +20,9 @@ from folkmoot.primitives.maps.map_machine import Wanted
 
 
 class RegistryMachine(GroupMachine):
-    """What a group does with such names."""
+    """A group that also keeps a fingerprint of each service, so that clients can cache
+    instances.
+    """
 
     type_name = "registry"
     can_be_tried = True

@@ -1,6 +1,14 @@
-"""The client's half of grants. `base/grant_queue.py` is the replicated half.
+"""The client side of grants. `base/grant_queue.py` is the server side.
 
-`claim.py` has the state of one grant, `acquire.py` waits for it, and `guarded_grant.py` is what
-users hold. `guard.py` records the code that relies on a grant, and `drain.py` stops that code.
-The `lease` modules do the same for grants that outlive a session.
+A claim is a request for a lock, permits, a leadership or a job, from the moment that it is sent
+until it ends. The central rule is that code under a grant is told to stop before the cluster can
+expire the grant. Read the modules in the order in which a claim passes through them:
+
+1. `claim.py`: `Claim` tracks the state of one request, driven by responses and events.
+2. `acquire.py`: `Acquisition` sends the request, and waits for the grant or withdraws it.
+3. `guarded_grant.py`: `Grant` is the object that the application holds.
+4. `guard.py`: a `Guard` records which task or thread relies on the grant, and how to stop it.
+5. `drain.py`: a close, exit or hand-over stops the guarded code and waits for it.
+
+`lease.py`, `lease_state.py` and `lease_claim.py` extend this to grants that outlive a session.
 """

@@ -1,15 +1,16 @@
 """Waiting for a claim to be granted, and finding the claims of the calling code.
 
-A caller that stops waiting withdraws its claim at once. The withdrawal follows the claim in session
-order, and removes a waiter or releases a grant in one entry, so no grant is left without a holder:
+A caller that stops waiting withdraws its claim at once. A session's commands are applied in order,
+and `withdraw` either removes the waiter or releases its grant, so this race leaks no grant:
 
     1. acquire is sent            the claim waits
     2. the holder releases        the claim is granted; the event is in flight
-    3. the task is cancelled      withdraw is sent, and will pass the lock on
-    4. the event arrives          the request table no longer has the claim, and drops it
+    3. the task is cancelled      withdraw is sent, and will release the lock
+    4. the event arrives          the client has forgotten the claim, and ignores the event
 
-A timeout runs on log time and is decided in the log. The client gives up slightly later, because
-log time stops without a leader. A timeout of 0 skips the queue but still waits for the answer.
+The cluster decides a timeout, in log time. Log time stops while there is no leader, so the client
+has its own, slightly longer limit. With a timeout of 0 the claim is never queued, but the caller
+still waits for the response.
 """
 
 from __future__ import annotations
@@ -40,13 +41,17 @@ from folkmoot.primitives.grants.deadlock import held_by_sibling, wait_reported
 from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
-"""The errors of a command that has no answer."""
+"""The errors that a command raises when no response arrives."""
 Send = Callable[[int | None], Call[Any]]
 """Sends the command that requests a claim, given the timeout in ms."""
 
 
 class Acquisition:
-    """One caller's wait for a claim. The log has `grace_s` beyond the timeout to decide it."""
+    """One caller's wait for a claim.
+
+    The cluster normally reports the timeout. If it has not done so `grace_s` seconds later, the
+    client ends the wait itself.
+    """
 
     __slots__ = ("_decided", "_sent_at", "claim", "limit_s", "timeout_ms")
 
@@ -55,7 +60,7 @@ class Acquisition:
         self.timeout_ms: int | None = None
         """The timeout for the cluster, rounded up so that no claim times out early."""
         self.limit_s: float | None = None
-        """When the client gives up by itself."""
+        """Seconds after sending at which the client ends the wait itself, or None for no limit."""
         if timeout is not None:
             timeout_s = seconds(timeout)
             self.timeout_ms = -int(-timeout_s * 1000 // 1)
@@ -77,12 +82,13 @@ class Acquisition:
             await self.finish(send)
         except BaseException as error:
             self.give_up()
-            if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
+            # Delay the error until any close or hand-over that is in progress has finished.
+            if isinstance(error, GrantLost | OperationTimeout):
                 await client.decided()
             raise
 
     def begin(self) -> None:
-        """Open the claim. If anything fails afterwards, the caller must `give_up`."""
+        """Check for re-entry and register the claim. After any later failure, call `give_up`."""
         claim = self.claim
         if claim.client.collector is not None:
             claim.client.check_alone(f"acquiring {claim.title}")
@@ -92,16 +98,17 @@ class Acquisition:
         claim.open()
 
     def sent(self, call: Call[Any]) -> None:
-        """Record the opening command and start the timeout."""
+        """Record the command that requests the claim, and start the client's time limit."""
         self.claim.call, self._decided = call, self.claim.decided
         if self.limit_s is not None:
             self._sent_at = self.claim.client.now()
             self.claim.client.expire_after(self, self.limit_s)
 
     async def finish(self, resend: Send | None = None) -> None:
-        """Wait for the answer, then for the grant. Repeat a dropped request with `resend`.
+        """Wait for the command's response, and then for the grant.
 
-        Raises WaitDropped if the caller has to start over, with its other requests.
+        If the cluster drops the claim because this client was silent, repeat the request with
+        `resend`. Raise WaitDropped instead if the caller must restart several requests together.
         """
         claim = self.claim
         while True:
@@ -115,7 +122,8 @@ class Acquisition:
                 await (self._decided.wait() if self._decided.done else until_granted([claim]))
                 break
             except WaitDropped as dropped:
-                # A grant has made the cluster discard the other requests of its `wait_any`.
+                # If the dropped claim had won a `wait_any`, the cluster has discarded that call's
+                # other requests, so the whole call must restart.
                 if resend is None or (dropped.was_granted and CHOICE.get()):
                     raise
             self._ask_again(resend)
@@ -134,7 +142,10 @@ class Acquisition:
         claim.call = resend(timeout_ms)
 
     def answered(self, answer: Any) -> None:
-        """Apply the answer. Raises the primitive's timeout if a timeout of 0 found it taken."""
+        """Process the response to the request.
+
+        Raise the primitive's timeout error if the timeout is 0 and the claim was not granted.
+        """
         claim = self.claim
         claim.answer = answer
         token = claim.kind.token(answer)
@@ -149,9 +160,10 @@ class Acquisition:
             claim.timed.start(lambda: claim.token > 0 or claim.decided.done)
 
     async def why_not(self, error: FolkmootError) -> FolkmootError:
-        """Return the error to raise when the opening command has no answer."""
+        """Return the error to raise when the command that requests the claim got no response."""
         claim = self.claim
-        if claim.decided.done or not claim.is_open:  # ended with its session, or by a hand-over
+        # If a lost session or a hand-over has ended the claim, raise that error instead.
+        if claim.decided.done or not claim.is_open:
             await claim.decided.wait()
         if isinstance(error, SessionEnded):
             return error
@@ -165,7 +177,7 @@ class Acquisition:
         if self.claim.timed is not None:
             self.claim.timed.stop()
         self.claim.apply(Input.GIVE_UP)
-        self.claim.decided.set_result(None)  # lets the client drop its timeout
+        self.claim.decided.set_result(None)  # lets the client discard this wait's timer
 
     @property
     def done(self) -> bool:
@@ -173,11 +185,11 @@ class Acquisition:
         return self.claim.decided.done
 
     def run_out(self) -> None:
-        """End the wait for the answer or the grant: the caller's time is up."""
+        """End the wait for the response or the grant, because `limit_s` has passed."""
         claim = self.claim
         if claim.call is not None and not claim.call.done:
             claim.call.run_out()
-        elif not claim.token:  # one of several that are acquired together may be granted
+        elif not claim.token:  # a granted claim may still be waiting for others of the same call
             claim.decided.set_exception(claim.timeout_error())
 
 
@@ -210,7 +222,11 @@ def _check_reentry(claim: Claim) -> None:
 
 
 def _check_siblings(claim: Claim) -> None:
-    """Check a claim that has to wait for re-entry through the cluster's other client."""
+    """Detect re-entry through the other client of a shared:// cluster, for a waiting claim.
+
+    Raise UsageError inside a block that holds the same exclusive resource. Only warn if the caller
+    holds it without a block, because another thread may release that grant.
+    """
     if claim.token or not claim.kind.is_exclusive:
         return
     resource_id, me = claim.resource.resource_id, claim.requester[1]
@@ -242,10 +258,11 @@ def held_by_client(resource: ResourceHandle) -> Claim | None:
 
 
 def held_by_caller(resource: ResourceHandle) -> Claim | None:
-    """Return the oldest grant that the caller acquired, or whose block encloses it.
+    """Return the caller's oldest granted claim on the resource, or None.
 
-    Failing that, return the oldest grant whose acquiring call the caller created. A block that the
-    same pool thread entered for another request does not count.
+    Look first for a grant that the calling task or thread acquired, or whose block encloses it.
+    Skip blocks that the same pool thread entered while serving a different request. Failing that,
+    look for a grant whose `acquire()` coroutine the caller created for another task to run.
     """
     client, me = resource.client, caller()
     enclosing = client.enclosing_grants()
@@ -266,7 +283,7 @@ async def until_granted(claims: Sequence[Claim]) -> None:
 
     If the caller holds other grants meanwhile, the cluster is told, and may report a Deadlock.
     """
-    if CHOICE.get():  # `wait_any` needs only one of them
+    if CHOICE.get():  # `wait_any` can succeed through another request, so skip deadlock checks
         await claims[0].decided.wait()
         return
     if len(claims[0].client.siblings) > 1:

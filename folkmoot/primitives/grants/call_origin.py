@@ -42,11 +42,13 @@ def acquires(method: F) -> F:
                     claim.creator = ref(creator)
         return result
 
-    run.__name__, run.__qualname__ = method.__name__, method.__qualname__  # for "never awaited"
+    # Python shows these names in its "coroutine was never awaited" warning.
+    run.__name__, run.__qualname__ = method.__name__, method.__qualname__
 
     @wraps(method)
     def create(*args: object, **options: object) -> Coroutine[Any, Any, object]:
-        # Raises for wrong arguments. If kept, it would warn whenever `run` is cancelled unstarted.
+        # Check the arguments now with a throwaway coroutine. If `run` used this one, it would cause
+        # a "never awaited" warning whenever `run` is cancelled before it starts.
         method(*args, **options).close()
         try:
             creator = running_task()

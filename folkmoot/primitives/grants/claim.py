@@ -53,11 +53,11 @@ class ClaimKind:
     """The commands and errors of one primitive's claims."""
 
     name: str
-    """As in "the lock 'nightly' was lost"."""
+    """The noun for messages, such as "lock" in "the lock 'nightly' was lost"."""
     lost: type[GrantLost]
     timeout: type[OperationTimeout]
     token: Callable[[Any], int]
-    """Reads the token, or 0, from the answer to the opening command."""
+    """Extracts the token from the acquiring command's result. 0 means not granted yet."""
     withdraw: Callable[..., object]
     """The command that ends a claim, waiting or held, as if it had never been used."""
     release: Callable[..., None] | None
@@ -65,11 +65,15 @@ class ClaimKind:
     is_exclusive: bool = True
     """Whether a holder that requested another grant would wait for itself."""
     outlives_its_client: bool = False
-    """Whether it can be handed over to another client."""
+    """Whether a grant of this kind can be handed over to another client."""
     withdraws_on_close: bool = False
-    """Whether the machine would count the end of the session as a failure of the holder."""
+    """Whether the client withdraws the claim before it closes, because the machine would count the
+    end of the session as a failure of the holder.
+    """
     unavailable: str = ""
-    """Its own message for a refusal with a timeout of 0, with a field for the resource's name."""
+    """An optional message for a request with a timeout of 0 that was not granted. `{}` in it is
+    replaced by the resource's name.
+    """
 
 
 @lazy_attrs.frozen
@@ -81,21 +85,24 @@ class Outcome:
 
 
 UNUSED = Outcome(None)
-"""Withdraw the claim."""
+"""The outcome that withdraws a claim as if it had never been used, instead of releasing it."""
 
 
 class Lifetime(Protocol):
-    """What a grant ends with: the client's session, or a lease."""
+    """The owner whose expiry ends a grant: the client's session, or a lease."""
 
     def has_expired(self, period: int, /) -> bool:
-        """Whether the deadline of that session or period has passed. Safe from any thread."""
+        """Return whether the local deadline of `period` has passed. Safe from any thread.
+
+        `period` is a session ID or, for a lease, the value of `LeaseState.lapses` for the claim.
+        """
 
 
 class Claim(Request):
-    """One claim of this client.
+    """The client's record of one request for a grant, from sending it until it ends.
 
-    - `token` is 0 until it is granted, and never changes afterwards.
-    - Once opened, it is in the request table until its state is final.
+    - `token` is 0 until the claim is granted, and never changes afterwards.
+    - Once opened, the claim is in the client's request table until its state is final.
     """
 
     resource: ResourceHandle
@@ -105,17 +112,21 @@ class Claim(Request):
     """For a queue: the ID of the job that was delivered, for messages."""
     timed: TimedWait | None = None
     group: Sequence[Claim] = ()
-    """While it is acquired together with others: all claims of that call."""
+    """While one call acquires several claims together, all of them, including this one."""
     confirmation: Confirmation | None = None
-    """Set while it waits only for the confirmation of its grant to commit."""
+    """Set after a provisional grant, until the client's confirmation of it has committed."""
     guards: tuple[Guard, ...] = ()
-    """The code that relies on it."""
+    """The records of the tasks and threads that rely on the grant."""
     creator: ref[Any] | None = None
-    """The task that created the acquiring call, which another may have run (`call_origin.py`)."""
+    """The task that created the acquiring coroutine, even if a different task ran it."""
     scope: LeaseScope | None = None
-    """For a claim of a lease: what each command on the grant must pass as its fence."""
+    """For a lease's claim, the `fence=` value that makes commands on the grant act for the
+    lease.
+    """
     handle: ref[Any] | None = None
-    """For a claim of a lease: the application's only way to observe it, if there is just one."""
+    """For a lease's claim, a weak reference to its grant object, if that object is the
+    application's only access to the claim. It shows when a duplicate claim can be discarded.
+    """
 
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, *, part: int = 1, cursor: str = ""
@@ -133,20 +144,22 @@ class Claim(Request):
         self._acquirer = acquirer(who)
         self.is_loss_reported = False
         self.requester = (resource, ref(who))
-        """Its key in `Client.requested`."""
+        """The claim's key in `Client.requested`: its resource, and the calling task or thread."""
         self.status: tuple[State, Ending | None] = (State.WAITING, None)
         self.decided: Waiter[None] = Waiter()
-        """Completes when it is granted, or never will be."""
+        """Completes when the claim is granted, fails or is abandoned."""
         self.token = 0
         self.fence = (0, 0)
         self.answer: Any = None
-        """The answer to the opening command."""
+        """The result of the command that requested the claim."""
         self.note: Any = None
         """The data that came with a grant event."""
         self.release_call: Call[Any] | None = None
         self._lifetime: Lifetime = client
         self._period = 0
-        """The session that received the grant, or the period of its lease."""
+        """The ID of the session that received the grant or, for a lease, the value of
+        `LeaseState.lapses` when the claim was made.
+        """
 
     # Safe from any thread
 
@@ -157,12 +170,12 @@ class Claim(Request):
 
     @property
     def ending(self) -> Ending | None:
-        """The recorded cause of its loss. `loss()` also consults the clock."""
+        """The recorded cause of the claim's loss. Unlike `loss()`, this ignores the clock."""
         return self.status[1]
 
     @property
     def is_granted(self) -> bool:
-        """Whether it was granted and has not ended."""
+        """Whether the claim was granted and has not ended."""
         return self.is_open and self.token > 0
 
     @property
@@ -172,17 +185,17 @@ class Claim(Request):
 
     @property
     def has_block(self) -> bool:
-        """Whether code runs in a block whose end releases it."""
+        """Whether code is running in a block that releases the grant on exit."""
         return any(guard.role is Role.BLOCK for guard in self.guards)
 
     @property
     def owner(self) -> object:
-        """The task or thread in its critical section, if any."""
+        """The task or thread that is in the grant's critical section, if any."""
         return next((guard.runner for guard in self.guards if guard.is_inside), None)
 
     @property
     def title(self) -> str:
-        """Its name in messages."""
+        """The claim's name in messages, such as "the lock 'nightly'"."""
         if self.job:
             return f"job {self.job} from queue {self.resource.name!r}"
         cursor = f"{self.cursor!r} of " if self.cursor else ""
@@ -190,11 +203,14 @@ class Claim(Request):
 
     @property
     def opening_scope(self) -> LeaseScope | None:
-        """For a claim of a lease: what the command that requests it must pass as its fence."""
+        """The `fence=` value for the command that requests the claim. None without a lease."""
         return None
 
     def loss(self) -> Ending | None:
-        """Return why it was lost, even if the event loop has not noticed yet."""
+        """Return why the grant was lost, or None, and mark a loss as reported.
+
+        This reads the clock, so it detects an expiry that the event loop has not noticed yet.
+        """
         state, ending = self.status
         is_late = ending is None and state in GRANTED and self._lifetime.has_expired(self._period)
         ending = self.status[1] or (Ending(EXPIRED) if is_late else None)
@@ -203,9 +219,10 @@ class Claim(Request):
         return ending
 
     def check(self) -> None:
-        """Raise unless it is held."""
+        """Raise GrantLost if the grant was lost, or NotHeld if it is otherwise not held."""
         is_late = self.status[0] in GRANTED and self._lifetime.has_expired(self._period)
-        if is_late or self.status[0] is not State.HELD:  # read again: the loop may have run
+        # Read `status` again, because the event loop's thread may have changed it meanwhile.
+        if is_late or self.status[0] is not State.HELD:
             ending = self.loss()
             raise NotHeld(f"{self.title} was released") if ending is None else self.error(ending)
 
@@ -229,7 +246,7 @@ class Claim(Request):
     # In the event loop
 
     def open(self) -> None:
-        """Register it with the client. The caller then sets `call`."""
+        """Register the claim with the client. The caller then sends it and sets `call`."""
         client = self.client
         client.requests.add(self)
         if client.unreported:
@@ -241,14 +258,15 @@ class Claim(Request):
     def apply(
         self, happened: Input, cause: Ending | None = None, outcome: Outcome | None = None
     ) -> None:
-        """Change the state by the table, and perform the effects."""
+        """Make the state transition that `TRANSITIONS` gives for an input, with its effects."""
         before, ending = self.status
         if happened in IGNORED[before]:
             return
         state, effects = TRANSITIONS[before][happened]
         if cause is not None and (Effect.CORRECT if ending else Effect.STOP) in effects:
             ending = cause
-        self.status = state, ending  # first: threads must see it before the grant can pass on
+        # Set the state before the effects: other threads must see it before a release is sent.
+        self.status = state, ending
         for effect in effects:
             if effect is Effect.RELEASE:
                 self._send_release(outcome)
@@ -265,7 +283,7 @@ class Claim(Request):
             self.apply(Input.GIVE_UP)  # there is no block to wait for
 
     def grant(self, token: int) -> None:
-        """Accept the grant that an answer or event reports, unless it was withdrawn since."""
+        """Record the grant that a response or event reports, if the claim is still waiting."""
         if self.status[0] is State.WAITING:
             assert self.call is not None, f"{self.title} was granted but never requested"
             self.token = token
@@ -278,15 +296,15 @@ class Claim(Request):
             self.decided.set_result(None)
 
     def withdraw_wait(self) -> None:
-        """Take back a request whose caller is still waiting, and leave that caller asleep."""
+        """Withdraw a waiting request without waking its caller."""
         self.apply(Input.GIVE_UP)
 
     def revoke(self, cause: Ending) -> None:
-        """Tell its block to stop, and release it once that has ended."""
+        """Tell the guarded code to stop, and release the grant once any block has exited."""
         self.apply(Input.REVOKE, cause)
 
     async def release(self, outcome: Outcome | None = None) -> None:
-        """Release it, and wait for the answer or the end of the session. Shielded."""
+        """Release the grant. Wait, shielded, for the response or the end of the session."""
         if self.client.collector is not None:
             self.client.check_alone(f"releasing {self.title} this way")
         if self.status[0] in GRANTED:
@@ -294,12 +312,12 @@ class Claim(Request):
             await self._settle()
 
     def release_nowait(self) -> None:
-        """Release it without waiting for the answer."""
+        """Release the grant without waiting for the response."""
         self.apply(Input.RELEASE)
         self.apply(Input.SETTLE)
 
     async def leave(self, outcome: Outcome | None = None) -> None:
-        """End its block and release it, unless it is kept for a hand-over. Idempotent."""
+        """Detach the guards, and release the grant unless a hand-over keeps it. Idempotent."""
         if self.status[1] is None and (ending := self.loss()) is not None:
             self.apply(Input.END_SESSION, ending)
         for guard in self.guards:
@@ -312,7 +330,7 @@ class Claim(Request):
     def release_command(
         self, outcome: Outcome | None = None
     ) -> tuple[Callable[..., object], tuple[object, ...]]:
-        """Return the command that releases it, and its arguments."""
+        """Return the command that releases the grant, and the command's arguments."""
         operation, args = (outcome.operation, outcome.args) if outcome else (self.kind.release, ())
         if operation is None:
             return self.kind.withdraw, (self.cursor, self.key) if self.cursor else (self.key,)
@@ -321,11 +339,11 @@ class Claim(Request):
     # Called by the request table
 
     def undo(self) -> None:
-        """Withdraw it, whether it still waits or was granted meanwhile."""
+        """Withdraw the claim, whether it still waits or was granted meanwhile."""
         self._send_release(UNUSED)
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Apply an event of its grant queue."""
+        """Handle an event about this claim. `base/grant_queue.py` lists the events."""
         if kind == "grant":
             self.note = payload[2]
             (self._confirm if len(payload) > 3 else self.grant)(payload[1])
@@ -348,14 +366,18 @@ class Claim(Request):
 
     @property
     def known_token(self) -> int:
-        """Its token, even if that is in an answer which its task has not read yet; or 0."""
+        """The fencing token, even if it is in a response that no task has read yet; otherwise 0."""
         call = self.call
         if self.token or call is None or not call.answered or call.error is not None:
             return self.token
         return self.kind.token(call.value)
 
     def _confirm(self, token: int) -> None:
-        """Accept a provisional grant. The last one of a call waits until all are confirmed."""
+        """Handle a grant that the cluster may take back unless the client confirms it.
+
+        If one call acquires several claims, the last grant to arrive confirms them all. That claim
+        keeps waiting until the confirmations have committed, which holds back the caller.
+        """
         tokens = {one: one.known_token for one in self.group} | {self: token}
         if all(tokens.values()):
             self.confirmation = Confirmation(tokens.items(), partial(self._confirmed, token))
@@ -374,7 +396,7 @@ class Claim(Request):
             self.revoke(confirmation.revocation)
 
     def on_end(self, ending: Ending) -> None:
-        """Fail the waiter, or tell the holder."""
+        """Handle the end of the session or resource: fail the wait, or report the grant as lost."""
         is_bare = self.state is State.HELD and not self.has_block and not self.cursor
         if ending.cause == EXPIRED and is_bare and not self.is_loss_reported:
             self.client.unreported.add(self._acquirer, self)
@@ -388,7 +410,10 @@ class Claim(Request):
             self.decided.set_exception(ending.error(self.title))
 
     def on_closing(self) -> None:
-        """End it now: the cluster passes the grant on before it confirms the close."""
+        """End the claim as the client starts to close.
+
+        The cluster can grant to the next waiter before its response to the close arrives.
+        """
         if self.kind.withdraws_on_close and self.state is not State.RELEASING:
             self.client.requests.cancel(self)
         self.on_end(Ending(CLOSED, 0, "closed by the client"))
@@ -402,12 +427,13 @@ class Claim(Request):
         try:
             with self.client.release_scope():
                 await self.release_call.waiter.wait()
-        except BadCommand as error:  # its arguments were invalid, so it is still held
+        except BadCommand as error:  # the release had invalid arguments, so the grant is still held
             self.apply(Input.GIVE_UP, Ending(error.code))
-        except CommandError as error:  # an event with a more precise cause arrives first
+        # If an event gives a more precise cause, it has arrived before this error.
+        except CommandError as error:
             self.apply(Input.END, Ending(error.code))
         except (SessionEnded, OutcomeUnknown, Unavailable):
-            pass  # the end of the session releases it
+            pass  # the end of the session releases the grant
         finally:
             self.apply(Input.SETTLE)
 

@@ -39,12 +39,12 @@ class Confirmation:
     ) -> None:
         self.error: FolkmootError | None = None
         self.revocation: Ending | None = None
-        """A request to release the grant that arrived meanwhile."""
+        """Set if the cluster asked for the grant's release while the confirmation was pending."""
         self._on_done = on_done
         self._missing = len([_Confirm(self, claim, token).issue() for claim, token in grants])
 
     def answered(self, error: FolkmootError | None) -> None:
-        """Count the answer to one command."""
+        """Count the response to one confirmation, and call `on_done` after the last."""
         if isinstance(error, Fenced | SessionEnded | OutcomeUnknown):
             return  # an event, or the end of the session, tells the waiter the exact cause
         self._missing -= 1

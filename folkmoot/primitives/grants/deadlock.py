@@ -31,7 +31,10 @@ from folkmoot.primitives.grants.claim import Claim
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 LINK_AFTER_S = 0.5
-"""A link costs several commands, so only a wait of this length gets one."""
+"""How long a wait lasts before it is reported across both sessions of a shared:// cluster.
+
+That report needs a temporary lock and several commands, which short waits should not pay for.
+"""
 _LINK_PREFIX = "folkmoot-wait/"
 _LINK_IN_MESSAGE = re.compile(rf"held by [^,]*, who waits for '{_LINK_PREFIX}[\d-]+', ")
 
@@ -58,7 +61,7 @@ async def wait_reported(claims: Sequence[Claim]) -> None:
 
 
 def held_by_sibling(claim: Claim) -> list[Claim]:
-    """Return the grants around the caller that belong to the other client of its cluster."""
+    """Return the claims whose blocks enclose the caller, from the cluster's other client."""
     client = claim.client
     around = (one for one in client.guarding.enclosing() if isinstance(one, Claim))
     foreign = (one for one in around if one.client is not client and one.state in GRANTED)
@@ -66,7 +69,7 @@ def held_by_sibling(claim: Claim) -> list[Claim]:
 
 
 class _Reports(ExitStack):
-    """The reports of one wait. Leaving withdraws them."""
+    """The reports that one wait sends for deadlock detection. Exiting the stack withdraws them."""
 
     def __init__(self, waiter: Waiter[None]) -> None:
         super().__init__()
@@ -82,18 +85,19 @@ class _Reports(ExitStack):
         self.callback(client.directory.undo, Directory.unblocked, number)
 
     def link_later(self, waits: list[Claim], holds: list[Claim], elsewhere: list[Claim]) -> None:
-        """Report the grants of the other session too, if the wait lasts."""
+        """After `LINK_AFTER_S`, also report the caller's grants in the cluster's other session."""
         waiting, holding, scope = waits[0].client, elsewhere[0].client, anyio.CancelScope()
 
         async def link() -> None:
-            ON_BEHALF_OF.set(None)  # these are not the thread's own writes
+            ON_BEHALF_OF.set(None)  # do not attribute these commands to the waiting thread
             with scope, suppress(FolkmootError), _Reports(self._waiter) as reports:
                 await real_time.sleep(LINK_AFTER_S)
                 name = f"{_LINK_PREFIX}{waiting.session_id}-{next(waiting.numbers)}"
                 held = await reports.request(waiting, name)
                 awaited = await reports.request(holding, name)
                 reports.send(holding, [awaited], _places(elsewhere))
-                # This changes nothing. Its answer shows that the first report has been applied.
+                # This command has no effect, but its response shows that the holding session's
+                # report has been applied.
                 await holding.directory.undo(Directory.unblocked, next(holding.numbers)).wait()
                 reports.send(waiting, _places(waits), [*_places(holds), held])
                 await anyio.sleep_forever()
@@ -102,7 +106,7 @@ class _Reports(ExitStack):
         waiting.start_task(link)
 
     async def request(self, client: Any, name: str) -> list[int]:
-        """Request the link for a session, and return that claim's place."""
+        """Request the lock that links two sessions. Return [resource ID, request number]."""
         resource, number = client.resource(name, "lock"), next(client.numbers)
         call = resource.send("acquire", number, None)
         self.callback(resource.undo, HeldMachine.withdraw, number)
@@ -120,7 +124,7 @@ class _Verdict(Waiter[None]):
         self._task = task
 
     def set_exception(self, error: BaseException) -> None:
-        """Forward a Deadlock, without the links in its description of the cycle."""
+        """Forward a Deadlock, with the internal link locks removed from its message."""
         if isinstance(error, Deadlock):
             text, links = _LINK_IN_MESSAGE.subn("", str(error).removesuffix(f" ({error.hint})"))
             self._task.set_exception(Deadlock(text) if links else error)

@@ -9,6 +9,9 @@ holding needs no change here. They differ in a `Policy`, and in what they do wit
     a bare acquire()          not awaited       0.5 s                    not awaited
     acquiring in a cleanup    works             works                    ClosedError
     a late holder's grant     released          expires                  kept; OperationTimeout
+
+A thread is "aware" once it has noticed the request to stop. A holder is "late" if it is still
+running at the time limit. A bare `acquire()` is one whose grant guards no block.
 """
 
 from __future__ import annotations
@@ -31,20 +34,22 @@ from folkmoot.transport.backend import caller, is_running
 POLL_S = 0.01
 """Holders are polled, because a thread enters a block or ends without telling the event loop."""
 LEAVE_WITHIN_S = 0.5
-"""At exit, the time for a thread that has not noticed the request to stop."""
+"""How long the program's exit waits for a thread that has not noticed the request to stop."""
 
 Claims = Callable[[], Iterable[Claim]]
 
 
 @lazy_attrs.frozen
 class Policy:
-    """How one ending treats holders."""
+    """Which holders a close, exit or hand-over waits for, and how it tells them to stop."""
 
     awaits: Callable[[Claim, Guard], bool]
     tell: Callable[[Claim, list[Guard]], None]
-    """Is called repeatedly for each claim, with those of its guards that are awaited."""
+    """Tells a claim's holders to stop. Called at every poll, with the guards that are awaited."""
     grace_s: float | None = None
-    """If set, only guards that deserve more time than this get the time limit."""
+    """If set, the normal waiting time. The full time limit then applies only while a guard's
+    `deserves_time` is true.
+    """
 
 
 def _close_awaits(_: Claim, guard: Guard) -> bool:
@@ -57,7 +62,8 @@ def _exit_awaits(claim: Claim, guard: Guard) -> bool:
 
 
 def _hand_over_awaits(_: Claim, guard: Guard) -> bool:
-    if guard.role is Role.MUTEX:  # its acquirer may hand it over without releasing it
+    # The thread that holds a mutex may itself call for the hand-over, so do not wait for it.
+    if guard.role is Role.MUTEX:
         return guard.runner is not caller() and _runs_elsewhere(guard)
     return guard.role is Role.BLOCK
 
@@ -77,7 +83,7 @@ def _ask(_: Claim, awaited: list[Guard]) -> None:
 
 
 def _reserve(claim: Claim, awaited: list[Guard]) -> None:
-    """Keep a grant for the heir or for its lease, or else end it."""
+    """Prepare a grant for a hand-over: keep it for the successor or its lease, or else end it."""
     if claim.state not in GRANTED or claim.state is State.KEPT:
         return
     ending, is_leased = Ending(HANDED_OVER), claim.scope is not None
@@ -86,7 +92,8 @@ def _reserve(claim: Claim, awaited: list[Guard]) -> None:
     elif awaited:
         if claim.ending is None:
             claim.apply(Input.KEEP if is_leased else Input.REVOKE, ending)
-    elif not is_leased:  # lost rather than released, so that acknowledging a job raises
+    # Mark the grant as lost instead of released, so that a later `ack()` of its job raises.
+    elif not is_leased:
         claim.client.requests.cancel(claim)
         claim.apply(Input.END, ending)
 
@@ -97,7 +104,7 @@ HAND_OVER = Policy(_hand_over_awaits, _reserve)
 
 
 async def drain(claims: Claims, policy: Policy, limit_s: float | None) -> list[Claim]:
-    """Tell the holders to stop, wait for them, and return the claims of those that are late."""
+    """Tell the holders to stop, and wait. Return the claims whose holders did not stop in time."""
 
     def tell() -> dict[Guard, Claim]:
         running: dict[Guard, Claim] = {}
@@ -113,7 +120,7 @@ async def drain(claims: Claims, policy: Policy, limit_s: float | None) -> list[C
     await wait_while(tell, policy.grace_s or limit_s)
     if policy.grace_s and is_cleaning_up():
         await wait_while(is_cleaning_up, limit_s)
-        await wait_while(tell, policy.grace_s)  # for the blocks around those that have ended
+        await wait_while(tell, policy.grace_s)  # give the enclosing blocks time to exit too
     return list(dict.fromkeys(tell().values()))
 
 
@@ -135,11 +142,14 @@ def guards_of(runner: object, claims: Iterable[Claim]) -> list[Guard]:
 
 
 class Pause:
-    """Keeps the clients of a cluster from acquiring while their holders are drained.
+    """Keeps a cluster's clients from acquiring grants while a close or hand-over stops holders.
 
-    Waits are withdrawn. Their callers, new callers and holders that have left all wait for `end`,
-    because an error could end the program too early. Code that the drain waits for must not wait:
-    a close lets its cleanup acquire, and a hand-over refuses that.
+    Waiting requests are withdrawn. Their callers, new callers and holders that have left their
+    blocks are all suspended until `end()`, because an error raised earlier could end the program
+    before the drain is complete.
+
+    Holders that the drain waits for must not be suspended, or the two would deadlock. If such a
+    holder acquires during its cleanup, a close allows it, and a hand-over raises ClosedError.
     """
 
     def __init__(self, clients: Sequence[Client], policy: Policy) -> None:
@@ -168,11 +178,11 @@ class Pause:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the clients have been closed, or continue."""
+        """Whether the pause is over, because the clients have either closed or resumed."""
         return self._ended.is_set()
 
     def end(self) -> None:
-        """Wake the callers. The withdrawn claims must have been given their errors."""
+        """Wake the suspended callers. Set an error on each claim in `withdrawn` first."""
         self._ended.set()
 
     def covers(self, request: Request) -> bool:
@@ -180,27 +190,38 @@ class Pause:
         return request in self._covered
 
     def stop_latecomer(self, request: Request) -> None:
-        """Stop a caller that is only now entering a critical section: the drain may be over."""
+        """Tell a caller to stop if it enters the critical section of a grant from before the pause.
+
+        The drain may already have finished polling, and would then miss this caller.
+        """
         if isinstance(request, Claim):
             self._of_threads.add(request)
             if self.covers(request) and caller() is not self._initiator:
                 self._policy.tell(request, list(request.guards))
 
     async def wait_to_report(self) -> None:
-        """Wait before a loss is raised."""
+        """Delay a caller's error until the pause ends.
+
+        Return at once if the caller began the pause, or is in a block that the drain may await.
+        """
         is_enclosed = any(client.enclosing_grants() for client in self._clients)
         is_awaited = is_enclosed or any(one.is_inside for one in self._guards_of_caller())
         if not (is_awaited or caller() is self._initiator):
             await self._ended.wait()
 
     async def wait_to_acquire(self) -> bool:
-        """Wait for the end. Return True instead if the caller may acquire during the pause."""
+        """Return True if the caller may acquire now, or else False once the pause has ended.
+
+        Raise ClosedError if the caller may not acquire but is in a critical section, because the
+        drain would wait for it.
+        """
         if not self.has_ended:
             if caller() is self._initiator:
                 return True
             guards = self._guards_of_caller()
             if any(one.is_inside for one in guards):
-                await anyio.lowlevel.checkpoint_if_cancelled()  # a block raises its loss instead
+                # If the block was cancelled, let it raise the loss of its grant instead.
+                await anyio.lowlevel.checkpoint_if_cancelled()
                 if self._admits(guards):
                     return True
                 raise _refusal()
@@ -215,7 +236,11 @@ class Pause:
         return guards_of(runner, (*claims_among(blocks), *self._of_threads))
 
     def _guards_of_caller(self) -> list[Guard]:
-        """A task that a cleanup starts, as `asyncio.gather` does, is part of that cleanup."""
+        """Return the guards of the calling task or thread.
+
+        A task without guards that was started during the pause, as by `asyncio.gather` in cleanup
+        code, uses the guards of the blocks that started it.
+        """
         guards = self._guards_of(caller())
         if guards or anyio.get_current_task().coro in self._earlier_tasks:
             return guards
@@ -224,7 +249,7 @@ class Pause:
 
 
 def _is_pending(claim: Claim) -> bool:
-    """Return whether its caller waits for it, or for another claim of the same call."""
+    """Return whether this claim, or another claim of the same call, is still waiting."""
     return any(one.state is State.WAITING for one in (claim, *claim.group))
 
 

@@ -1,8 +1,9 @@
-"""Guards: the record of the code that relies on a claim, and of how to tell it to stop.
+"""Guards record which code relies on a claim, and how to tell that code to stop.
 
-Every form of holding attaches a guard to its claim, and every ending finds holders through
-`Claim.guards` (`drain.py`). A claim has two guards while a task of `folkmoot.sync` holds it for a
-function that runs in a thread. `sync/grants/holder.py` has the thread's guard.
+Every way of holding a grant attaches a guard to its claim. A loss, close, exit or hand-over then
+finds the holders through `Claim.guards` (see `drain.py`). A claim has two guards while a task of
+`folkmoot.sync` holds it for a function that runs in a thread. `sync/grants/holder.py` has the
+thread's guard.
 """
 
 from __future__ import annotations
@@ -19,23 +20,29 @@ HANDED_OVER = "handed over"
 HAND_OVER_FAILED = "hand-over failed"
 OVERTIME = "job exceeded its ttl"
 ORDERLY = frozenset({CLOSED, HANDED_OVER, HAND_OVER_FAILED, OVERTIME})
-"""The causes with which a program stops its own holders, whose grants last until they leave."""
+"""The causes for which a program stops its own holders. For these, a grant is not released until
+its holder leaves the critical section, even if it is held through a mutex.
+"""
 
 STARTED_UNDER: ContextVar[Sequence[Any]] = ContextVar("folkmoot_started_under", default=())
-"""The subjects of a task's open blocks. The tasks that it starts there inherit the live list."""
+"""The claims and other objects whose blocks a task is inside. A task that is started in such a
+block inherits the same list, and so sees later changes to it.
+"""
 
 
 class Role(StrEnum):
     """How the code behind a guard relies on the grant."""
 
     LISTENER = auto()
-    """It only wants to be notified of the loss."""
+    """The code only wants to be notified if the grant is lost."""
     ACQUIRER = auto()
     """A thread has received the grant from `acquire()`, and may never release it."""
     MUTEX = auto()
-    """A thread is between `mutex.acquire()` and `release()`. A loss interrupts no other call."""
+    """A thread is between `mutex.acquire()` and `release()`. Losing the grant does not interrupt
+    the thread's other calls.
+    """
     BLOCK = auto()
-    """It runs in a block or function, whose end releases the grant."""
+    """The code runs in a block or function, and the grant is released when that ends."""
 
 
 class Guardable(Protocol):
@@ -46,9 +53,10 @@ class Guardable(Protocol):
 
 
 class Guard:
-    """The code that relies on one claim. Creating it attaches it to the claim, as a listener.
+    """Represents the code that relies on one claim.
 
-    Only this class and its subclasses assign its fields, and `Claim.guards`.
+    A new guard attaches itself to the claim, by default with the role `LISTENER`. Only this class
+    and its subclasses assign a guard's fields and `Claim.guards`.
     """
 
     role = Role.LISTENER
@@ -58,7 +66,7 @@ class Guard:
     has_epilogue = False
     """Whether a function of the application has to run when the grant ends."""
     is_overdue = False
-    """Whether a close has already waited for it in vain."""
+    """Whether a close has already timed out waiting for the guarded code."""
 
     def __init__(self, claim: Guardable, notify: Callable[[], object]) -> None:
         self._claim: Any = claim
@@ -67,7 +75,7 @@ class Guard:
 
     @property
     def runners(self) -> tuple[object, ...]:
-        """The runner, and the threads to which it may have passed the duty to release."""
+        """The task or thread that runs the code, and any threads that may release in its place."""
         return (self.runner,)
 
     @property
@@ -87,7 +95,7 @@ class Guard:
 
     @property
     def deserves_time(self) -> bool:
-        """Whether the program's exit can expect it to leave soon without being interrupted."""
+        """Whether a thread is cleaning up in its critical section, so that exit waits longer."""
         return self.is_aware and self.is_inside
 
     @property
@@ -101,7 +109,7 @@ class Guard:
         return self.role is Role.BLOCK or (self.role is Role.MUTEX and is_orderly)
 
     def ask_to_stop(self) -> None:
-        """Notify the code, although the grant is still valid."""
+        """Ask the guarded code to stop, while its grant remains valid."""
         self._notify()
 
     def stop(self) -> None:
@@ -112,11 +120,11 @@ class Guard:
         """Handle the end of the claim for any reason, including its release."""
 
     def mark_overdue(self) -> None:
-        """Record that it has used up its time."""
+        """Record that the guarded code did not stop in time, so that a close no longer waits."""
         self.is_overdue = True
 
     def leave(self) -> None:
-        """Detach it from the claim, which stays as it is. Idempotent."""
+        """Detach this guard, without changing the claim's state. Idempotent."""
         claim = self._claim
         guards = claim.guards
         claim.guards = () if guards == (self,) else tuple(one for one in guards if one is not self)
@@ -131,7 +139,10 @@ class TaskGuard(Guard):
 
     @property
     def may_be_cleaning_up(self) -> bool:
-        """True if a task runs the code, because only a shielded call survives its cancellation."""
+        """True unless a thread runs the guarded code.
+
+        A cancelled task can make calls only in a shielded scope, so these count as cleanup.
+        """
         return not any(guard.is_thread for guard in self._claim.guards)
 
     def enter(self, task: object) -> None:
@@ -140,7 +151,9 @@ class TaskGuard(Guard):
         client = self._claim.client
         subjects = client.guarding.setdefault(task, [])
         subjects += (self._claim,)
-        if client.leaving is None:  # a cleanup's own blocks must not hide the one that it serves
+        # During a close or hand-over, keep the inherited list. It identifies the block that this
+        # task is cleaning up for.
+        if client.leaving is None:
             STARTED_UNDER.set(subjects)
 
     def leave(self) -> None:

@@ -40,10 +40,10 @@ from folkmoot.transport.backend import is_stray_cancellation, running_task
 
 
 class Body(Protocol):
-    """Code that a grant guards: the cancel scope of a task, or what tells a thread."""
+    """A way to stop the code that a grant guards, such as a task's cancel scope."""
 
     def cancel(self) -> None:
-        """The grant has ended. Called from the session's loop; must not block or raise."""
+        """Stop the code, as its grant is lost. Runs in the event loop; must not block or raise."""
 
 
 @internal("guard", "body_ended", "error_of_loss", "is_of", "is_over_by")
@@ -64,7 +64,7 @@ class Grant:
         self._claim = holding
         self._scope: BlockScope | None = None
         self._raised: ref[GrantLost] | None = None
-        """The error that reports its loss. Weak, because the traceback refers to this grant."""
+        """The error that reports the loss. A weak reference: its traceback refers to this grant."""
         if holding.scope is not None and holding.handle is None and not holding.guards:
             holding.handle = ref(self)
 
@@ -89,11 +89,11 @@ class Grant:
         return self._claim.is_held
 
     def is_of(self, resource: ResourceHandle) -> bool:
-        """Whether this resource has granted it."""
+        """Return whether this grant was acquired through the given resource handle."""
         return self._claim.resource is resource
 
     def is_over_by(self, error: BaseException) -> bool:
-        """Whether `error` is what `async with` raised for the loss of this very grant."""
+        """Return whether `error` is the exception that this grant created to report its loss."""
         return self._raised is not None and error is self._raised()
 
     def check(self) -> None:
@@ -106,9 +106,9 @@ class Grant:
         self._claim.check()
 
     def error_of_loss(self) -> GrantLost | None:
-        """What tells guarded code that cannot be cancelled; None while the grant is not lost.
+        """Return the error to raise in guarded code that cannot be cancelled, or None if not lost.
 
-        Where it comes out of the body, `body_ended` lets it pass.
+        If the block exits with this error, `body_ended` does not raise a second one.
         """
         ending = self._claim.loss()
         error = None if self._raised is None else self._raised()
@@ -138,7 +138,7 @@ class Grant:
         claim = self._claim
         if claim.state in (State.RELEASING, State.RELEASED):
             return
-        if claim.state is State.KEPT:  # the program does not want it handed over
+        if claim.state is State.KEPT:  # an explicit release overrides a pending hand-over
             await claim.release(outcome)
             return
         if claim.client.leaving is not None:
@@ -149,7 +149,9 @@ class Grant:
             raise NotHeld(str(claim.error(ending)))
 
     def _outcome_of(self, error: BaseException | None) -> Outcome | None:
-        """Return how to release it after a block that ended with this error."""
+        """Return a special way to release after the block exits with `error`. None is the
+        default.
+        """
         return None
 
     async def __aenter__(self) -> Self:
@@ -190,15 +192,17 @@ class Grant:
         return UsageError(f"{self._claim.title}: this grant guards a body already")
 
     async def body_ended(self, error: BaseException | None) -> None:
-        """Give the grant back, as the body has ended, with this error or without one.
+        """Release the grant after its block has exited, with `error` or normally.
 
-        Raises LockLost or LeadershipLost, because of `error`, if the grant was lost before.
+        If the grant was lost, raise the primitive's GrantLost from `error`, unless `error` already
+        reports that loss. A cancellation or exit only gets a note about the loss.
         """
         claim = self._claim
         await claim.leave(self._outcome_of(error))
         if claim.ending is None:
             return
-        # A cancelled block does not wait for a hand-over, which may be waiting for the canceller.
+        # Wait for any close or hand-over to finish, unless the block was cancelled or is exiting:
+        # the hand-over may itself be waiting for the code that cancelled the block.
         if error is None or isinstance(error, Exception):
             await claim.client.decided()
         if error is None or not self.is_over_by(error):
@@ -231,7 +235,7 @@ def claim_of(grant: Grant) -> Claim:
 
 
 def cannot_be_sent(grant: object) -> UsageError:
-    """Return the error for a grant that is pickled, for another process."""
+    """Return the error for an attempt to pickle a grant."""
     return UsageError(
         f"{grant!r} cannot be sent: send its `fence`, which any process may give as `fence=`. To "
         "release it in another process, acquire it with `lease=` and send the lease's `id`"
@@ -248,7 +252,9 @@ class Guarded(Generic[G]):
     """A single-use async context manager that acquires a grant and guards its block."""
 
     is_told = False
-    """Who holds it was told already what to write."""
+    """Whether an error has already explained a misuse, so that no "never entered" warning is
+    due.
+    """
 
     def __init__(self, obtain: Callable[[], Awaitable[G]], title: str) -> None:
         self._obtain: Callable[[], Awaitable[G]] | None = obtain
@@ -297,13 +303,13 @@ class Guarded(Generic[G]):
 
 
 class WrongFunction(UsageError):
-    """`run` cannot call its function. Unlike what a job raises, that would be so each time."""
+    """The function passed to `run` is not async. Unlike a job's error, this would always recur."""
 
     __module__ = "folkmoot.primitives.base.guarded_grant"  # so that 0.5.0 loads its pickles
 
 
 async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
-    """Call and await a function that works under a grant. Raises WrongFunction if it is none."""
+    """Await `function(grant)`. Raise WrongFunction if its result is not awaitable."""
     await call_hook.current.prepare()
     answer = function(grant)
     if not isawaitable(answer):
@@ -313,7 +319,8 @@ async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
     try:
         return await answer
     except BaseException as error:
-        if is_stray_cancellation(error):  # else one job would end each worker, without a word
+        # If a stray cancellation propagated, one job could silently end every worker in turn.
+        if is_stray_cancellation(error):
             raise RuntimeError(
                 f"{function!r} raised CancelledError, and its task was not cancelled: catch it "
                 "where a task or a future that was cancelled is awaited"
@@ -322,6 +329,6 @@ async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
 
 
 def check_function(function: object) -> None:
-    """Raise UsageError for what was called already."""
+    """Raise UsageError if `function` is not callable, as in `run(job())`."""
     if not callable(function):
         raise UsageError(f"run({function!r}): give the function itself, run(job), not run(job())")

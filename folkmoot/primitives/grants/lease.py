@@ -178,12 +178,13 @@ class Lease:
         return await block.__aexit__(kind, error, trace)
 
     def _guarded(self) -> Guarded[Grant]:
-        """Return the block that keeps the lease: a grant whose release revokes it."""
+        """Return a context manager that renews the lease during its block and then revokes it."""
 
         async def obtain() -> Grant:
             await self._state.ensure_live(self._deadline(None))
             await self._state.client.stay()
-            self._state.client.check_running()  # no command is sent that would notice a close
+            # Check explicitly, because entering awaits no command that would fail after a close.
+            self._state.client.check_running()
             return Grant(_Keeper(self._state, renews=True))
 
         return Guarded(obtain, repr(self))
@@ -197,7 +198,7 @@ class Lease:
         return claim
 
     def _scope(self, client: Client, fence: Any) -> LeaseScope:
-        """Return what makes a command of this client act for the lease."""
+        """Return the `fence=` value that makes a command of this client act for the lease."""
         return state_of(self, client).scope(fence)
 
     def _in(self, client: Client) -> Lease:
@@ -236,7 +237,9 @@ _KEEPER = ClaimKind(
 
 
 class _Keeper(LeaseClaim):
-    """A claim on the lease itself, as behind `async with lease`. Its release revokes the lease."""
+    """A local claim on the lease itself, as for `async with lease`. Releasing it revokes the
+    lease.
+    """
 
     def __init__(self, lease: LeaseState, *, renews: bool) -> None:
         super().__init__(lease.resource, _KEEPER, LeaseRequest.new(lease, None))
@@ -262,7 +265,7 @@ class _Keeper(LeaseClaim):
         self.apply(Input.DETACH)
 
     def on_new_session(self) -> None:
-        """Do nothing: the lease's own renewal shows whether it lives."""
+        """Do nothing: `LeaseState` itself checks in each new session that the lease is alive."""
 
     def release_command(self, outcome: Outcome | None = None) -> tuple[Any, tuple[object, ...]]:
         return self.kind.withdraw, ()
@@ -271,7 +274,7 @@ class _Keeper(LeaseClaim):
         if self.ending is None:
             self.lease.stop_claims()
             super()._send_release(outcome)
-        else:  # another process may have continued with the lease; if not, it expires now
+        else:  # another process may still use the lease; if none does, it will expire
             self.release_call = None
 
     async def _settle(self) -> None:
@@ -342,7 +345,7 @@ async def list_leases(client: Client, timeout: Duration | None) -> list[LeaseInf
 
 async def revoke_lease(client: Client, number: int, timeout: Duration | None) -> bool:
     """End a lease by its number. See `Cluster.revoke_lease()`."""
-    if isinstance(number, str):  # do not repeat it: it may be the secret ID
+    if isinstance(number, str):  # keep the value out of the message: it may be the secret ID
         raise UsageError(
             "revoke_lease() takes the lease's number, not a string: with an ID, call revoke() on "
             "the result of find_lease()"
@@ -359,7 +362,9 @@ async def _page(client: Client, after: int, left: Deadline) -> list[Any]:
 
 
 def state_of(lease: Lease, client: Client) -> LeaseState:
-    """Return a client's state for what was passed as `lease=`."""
+    """Return the state of a `lease=` argument. Raise UsageError unless it is this client's
+    lease.
+    """
     given: object = lease
     if not isinstance(given, Lease):
         raise not_a_lease(given)
@@ -380,7 +385,7 @@ def lease_request(
     request_key: str | None = None,
     keep_place: bool = False,
 ) -> LeaseRequest | None:
-    """Check the lease options of an acquisition. Return None if it is the session's own."""
+    """Validate an acquisition's lease options. Return its request, or None without a lease."""
     if lease is None:
         if keep_place or request_key is not None:
             name = "keep_place" if keep_place else "request_key"
@@ -401,10 +406,10 @@ def acting_for(client: Client, lease: Lease, options: WriteOptions) -> WriteOpti
 
 
 async def wait_until_renewed(client: Client, lease: Lease) -> None:
-    """Wait until a lease that lapsed here has been renewed. Raises LeaseLost when it ends.
+    """Wait until a lease whose local deadline passed is renewed. Raise LeaseLost if it ends.
 
-    In the cluster it outlasts the client's deadline by the drift margin. Without this wait, a
-    candidate whose lease is about to expire would be elected again for that moment.
+    In the cluster, the lease outlasts the client's deadline by the drift margin. Without this wait,
+    a candidate whose lease is about to expire would be elected again for that moment.
     """
     state, margin = state_of(lease, client), client.config.drift_margin
     while True:
@@ -421,7 +426,7 @@ def cannot_be_sent(lease: object) -> UsageError:
 
 def _parse(lease_id: object) -> tuple[int, bytes]:
     found = _ID.fullmatch(lease_id.strip()) if isinstance(lease_id, str) else None
-    if found is None:  # do not repeat it: it may be a secret with one wrong character
+    if found is None:  # keep the value out of the message: it may be a mistyped secret
         what = (
             f"{len(lease_id)} characters" if isinstance(lease_id, str) else type(lease_id).__name__
         )

@@ -1,13 +1,14 @@
 """Claims that belong to a lease, and how they are acquired.
 
-Such a claim follows the same state table as any other (`claim.py`). It differs in what the session
-means to it: the session only carries its commands and events.
+Such a claim follows the same state table as any other (`claim.py`), but the session does not own
+it. The session only carries its commands and events.
 
-- Its request number is derived from the lease, so any process can repeat the request. After a lost
-  session, a waiter simply asks again.
-- The end of a session undoes nothing, so a release is repeated in the next one.
-- Several calls may share it. A caller that gives up withdraws with its *attempt*, and the machine
-  keeps a grant that another call has also requested.
+- The request number of an exclusive or keyed claim is derived from the lease, so any process can
+  repeat the request. After a lost session, a waiter simply sends its request again.
+- The end of a session releases nothing, so an interrupted release is repeated in the next session.
+- Several calls may share one claim. Each call has a random ID, its *attempt*, which it sends when
+  it requests or withdraws. The machine ignores the withdrawal of a grant that a different call has
+  also requested.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ from folkmoot.primitives.grants.lease_state import REVOKED, LeaseState
 R = TypeVar("R")
 
 _REQUEST_BITS = 61
-"""A lease's request numbers have the next bit set, so they are far above those of sessions."""
+"""The number of random or hashed bits in a lease's request number. The next higher bit is always
+set, which keeps these numbers far above those of sessions.
+"""
 _SESSION_LOST = SessionExpired, OutcomeUnknown
 
 
@@ -71,7 +74,9 @@ class LeaseRequest:
             digest = hashlib.sha256(f"{lease.number}/{key}".encode(errors="surrogatepass")).digest()
             number = int.from_bytes(digest[:8]) >> (64 - _REQUEST_BITS)
         attempt = 1 + random.getrandbits(_REQUEST_BITS)
-        if not keeps_place:  # such a wait is meant to outlast its caller
+        # Promise to confirm the grant, so that the cluster drops the wait if the caller dies. A
+        # wait with `keep_place` is meant to outlast its caller.
+        if not keeps_place:
             attempt |= PROMISING_ATTEMPT
         return cls(lease, 1 << _REQUEST_BITS | number, attempt, key is not None, keeps_place)
 
@@ -91,17 +96,18 @@ class LeaseClaim(Claim):
         self.lease = self._lifetime = request.lease
         self._period = self.lease.lapses
         self.scope: LeaseScope = self.lease.scope()
-        self.is_loss_reported = True  # its acquirer may have left it to another process
+        # Never report a loss as unnoticed: the acquirer may have left the grant to another process.
+        self.is_loss_reported = True
         self._is_released = False
 
     @property
     def opening_scope(self) -> LeaseScope:
-        """The scope of the command that requests it."""
+        """The `fence=` value for requesting the claim. It names the lease and this call."""
         return self.lease.scope(attempt=self.request.attempt)
 
     @property
     def is_relied_on(self) -> bool:
-        """False: code that holds it does not rely on the session."""
+        """Always false, because the holder of a lease's grant does not depend on the session."""
         return False
 
     def timeout_error(self, why: str = "") -> OperationTimeout:
@@ -114,16 +120,16 @@ class LeaseClaim(Claim):
         return super().timeout_error(why)
 
     def open(self) -> None:
-        """Register it with the client and the lease."""
+        """Register the claim with the client and the lease."""
         super().open()
         self.lease.add(self)
         if self.request.is_repeatable:
             self._forget_duplicates()
 
     def _forget_duplicates(self) -> None:
-        """Drop the claims that earlier calls made for this grant, and no code refers to any more.
+        """Discard the local claims of earlier calls for this grant, if no code refers to them.
 
-        Each living caller keeps one, for `release()` without an argument.
+        One is kept for each live task or thread, which may call `release()` without an argument.
         """
         kept: dict[object, LeaseClaim] = {}
         for other in self.client.requests.with_key(self.resource, self.key):
@@ -135,17 +141,20 @@ class LeaseClaim(Claim):
 
     @property
     def is_unobserved(self) -> bool:
-        """Whether it is held outside a block, and its grant object was garbage collected."""
+        """Whether the claim is held outside a block, and its `Grant` was garbage-collected."""
         is_collected = self.handle is not None and self.handle() is None
         return is_collected and self.state is State.HELD and not self.has_block
 
     async def leave(self, outcome: Outcome | None = None) -> None:
-        """End its block and release it."""
+        """Check the lease's deadline, then end the block and release the grant."""
         self.lease.notice_lapse()
         await super().leave(outcome)
 
     def withdraw_wait(self) -> None:
-        """Take back the request now: its caller may wake only after the client has closed."""
+        """Withdraw the request now, unless it was made with `keep_place`.
+
+        The caller normally does so itself, but it may wake only after the client has closed.
+        """
         if not self.request.keeps_place:
             self.withdraw_attempt()
         super().withdraw_wait()
@@ -158,27 +167,30 @@ class LeaseClaim(Claim):
     # Called by the lease
 
     def on_lapse(self) -> None:
-        """Stop its block or its wait. The lease may live on, and a grant stays with it."""
+        """Stop the claim's block or wait, because the lease's local deadline has passed.
+
+        The lease may still be alive in the cluster, and may still own the grant.
+        """
         if self.has_block:
             self.revoke(Ending(EXPIRED))
         elif self.state is not State.RELEASING:
             self.on_lease_ended(Ending(EXPIRED))
 
     def on_lease_ended(self, ending: Ending) -> None:
-        """Fail the waiter, or tell the holder."""
+        """Fail the wait or report the grant as lost, unless this claim has already released it."""
         if not self._is_released:
             self.apply(Input.END, ending)
             self.decided.set_exception(self.lease.error(ending))
 
     def on_revoking(self) -> None:
-        """End it, unless it is being released already."""
+        """End the claim before this client revokes the lease, unless a release is in progress."""
         if self.state is not State.RELEASING:
             self.on_lease_ended(Ending(REVOKED))
 
     # Called by the request table
 
     def undo(self) -> None:
-        """Release a grant that was revoked. `across_sessions` withdraws its own requests."""
+        """Release a revoked grant. Abandoned waits are withdrawn by `across_sessions` instead."""
         if self.ending is not None:
             self._send_release(UNUSED)
 
@@ -190,7 +202,7 @@ class LeaseClaim(Claim):
             super().on_event(index, kind, payload)
 
     def on_interrupted(self) -> None:
-        """Have a waiter ask again. A holder is not affected."""
+        """Handle a lost session: make a waiter repeat its request. A holder is not affected."""
         self.needs_undo = True
         if self.state is State.WAITING:
             self.on_end(Ending(EXPIRED, 0, "its request is repeated in the next session"))
@@ -201,7 +213,7 @@ class LeaseClaim(Claim):
             _Check(self).issue()
 
     def on_closing(self) -> None:
-        """Withdraw a wait. A grant stays with the lease."""
+        """Withdraw a wait, unless it was made with `keep_place`. A grant stays with the lease."""
         if self.state is State.WAITING and not self.request.keeps_place:
             self.withdraw_attempt()
         super().on_closing()
@@ -211,7 +223,8 @@ class LeaseClaim(Claim):
             self.withdraw_attempt()  # another process may have continued with the grant
             return
         operation, args = self.release_command(outcome)
-        # A withdrawal names the request, which another process may have repeated for a new grant.
+        # A withdrawal identifies only the request number, which another process may have reused for
+        # a newer grant. Fence the withdrawal, so that it can end only this grant.
         is_ambiguous = operation is self.kind.withdraw and self.request.is_repeatable and self.token
         self._send(operation, args, self.lease.scope(self.fence if is_ambiguous else None))
 
@@ -222,11 +235,12 @@ class LeaseClaim(Claim):
         until = client.now() + max(lease.remaining(), lease.ttl_s)
         self.release_call = call = _Release(self, until, operation.__name__, args, scope)
         call.issue()
-        # Its caller waits no longer than for the release of a session's grant.
+        # The release continues in the background, but its caller waits for at most one session
+        # timeout, and not at all if the grant is already lost.
         client.expire_after(call, 0.0 if self.ending else client.config.session_timeout_s)
 
     def released(self) -> None:
-        """Note that its own release was applied, so the events that follow are not a loss."""
+        """Record that this claim's release was applied, so later events do not count as a loss."""
         self._is_released = True
 
     def _unregister(self) -> None:
@@ -250,7 +264,7 @@ class _Release(Undo):
         super().__init__(claim.resource, name, args, scope)
         self._claim, self._command = ref(claim), (name, args, scope)
         self._unanswered: LeaseClaim | None = claim
-        """Keeps the claim only until the answer, because the claim keeps this command."""
+        """A strong reference to the claim, cleared on completion to break the reference cycle."""
         self._until, self._may_be_applied = until, False
 
     def finished(self) -> None:
@@ -285,10 +299,10 @@ class _Release(Undo):
 
 
 class _Check(Undo):
-    """Checks a grant, and has the new session receive its events.
+    """Checks that a lease's grant is still held, and subscribes the new session to its events.
 
-    It is a withdrawal that is fenced by the grant, with an attempt that no call has made. So it
-    changes nothing, and fails if the grant has ended.
+    The command is a withdrawal, fenced by the grant, with an attempt ID that no call has used. The
+    machine therefore keeps the grant, and the fence makes the command fail if the grant has ended.
     """
 
     __slots__ = ("_claim",)
@@ -314,7 +328,11 @@ def request_for(
     request_key: str | None = None,
     keep_place: bool = False,
 ) -> LeaseRequest:
-    """Return the request of one `acquire`. All calls for an exclusive grant make the same one."""
+    """Return the request for one `acquire` call on behalf of a lease.
+
+    All of the lease's calls for an exclusive grant share a request number. For other grants, only
+    calls with the same `request_key` do.
+    """
     if request_key is not None:
         check_text(request_key, "request_key")
     key = "" if is_exclusive else None if request_key is None else f"key/{request_key}"
@@ -334,7 +352,7 @@ async def obtain_claim(
     *,
     grace_s: float = GRACE_S,
 ) -> Claim:
-    """Wait for a claim of a lease or, without a request, of the session."""
+    """Acquire a claim for the lease of `request`, or for the session if `request` is None."""
     if request is not None:
         return await obtain_for_lease(resource, kind, request, send, timeout, grace_s=grace_s)
     claim = Claim(resource, kind)
@@ -374,9 +392,10 @@ async def across_sessions(
     attempt: Callable[[float | None, list[LeaseClaim]], Awaitable[R]],
     timeout: Duration | None,
 ) -> R:
-    """Await `attempt(timeout_s, sent)` again after each lost session, or withdraw its claims.
+    """Await `attempt(timeout_s, sent)`, and repeat it after each lost session until the timeout.
 
-    The attempt appends each claim to `sent` when it has requested it.
+    `attempt` appends each claim to `sent` once it has requested it. If the call fails or is
+    cancelled, these claims are withdrawn, unless they were made with `keep_place`.
     """
     left = Deadline(timeout)
     lease.client.check_alone(f"acquiring with lease {lease.number}")
@@ -390,7 +409,8 @@ async def across_sessions(
             try:
                 return await attempt(wait_s, sent)
             except (kind.timeout, *_SESSION_LOST):
-                # Before the timeout, the session ended or another call withdrew the shared claim.
+                # If time remains, then the session ended or another call withdrew the shared claim,
+                # so request it again.
                 if (wait_s := left.seconds()) == 0:
                     raise
                 sent = _possibly_applied(sent)
@@ -404,7 +424,10 @@ async def across_sessions(
 
 
 def retract(claim: Claim) -> None:
-    """Drop a grant that never reached its caller, if other calls of a lease may share it."""
+    """Abandon a lease's repeatable grant that never reached its caller. Ignore other claims.
+
+    Unlike a release, this keeps the grant if another call has also requested it.
+    """
     if isinstance(claim, LeaseClaim) and claim.request.is_repeatable and claim.state is State.HELD:
         claim.apply(Input.GIVE_UP)
         _give_up(claim)

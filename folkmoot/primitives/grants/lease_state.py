@@ -29,15 +29,15 @@ REVOKED = "revoked"
 RETRY_MAX_S = 1.0
 """The longest pause after a renewal that failed."""
 _EARLY_S = 0.001
-"""Covers rounding, so that a timer is never set again for no time."""
+"""A timer that fires this early counts as due, so that rounding cannot cause a busy loop."""
 
 
 class Dependent(Protocol):
-    """A claim of a lease."""
+    """A claim or other object that `LeaseState` notifies when its lease expires or ends."""
 
     @property
     def renews(self) -> bool:
-        """Whether the lease is renewed in the background while it exists."""
+        """Whether this dependent needs the lease to be renewed in the background."""
 
     def on_lapse(self) -> None:
         """Handle the passing of the client's deadline."""
@@ -50,10 +50,10 @@ class Dependent(Protocol):
 
 
 class LeaseState(Request):
-    """One lease in one client. Only the event loop changes it.
+    """One client's view of a lease. Only the event loop modifies it.
 
-    - It is in the request table, and has a timer, exactly while it has claims.
-    - `deadline` never falls until the lease has ended, or this client revokes it.
+    - The lease is in the client's request table, and has a timer, exactly while it has claims.
+    - `deadline` never decreases until the lease has ended, or this client revokes it.
     """
 
     reopens = True
@@ -67,9 +67,11 @@ class LeaseState(Request):
         self.label = ""
         self.deadline = -math.inf
         self.ending: Ending | None = None
-        """Why the cluster ended it, once that is known."""
+        """Why the cluster ended the lease, once that is known."""
         self.lapses = 0
-        """How often it has lapsed. A claim is valid only while this stays the same."""
+        """A counter that increases whenever the client finds the local deadline passed. A claim is
+        valid only while the counter has the value that it had when the claim was made.
+        """
         self._seen_late = -1
         self._claims: dict[Dependent, None] = {}
         self._timer: _Timer | None = None
@@ -109,16 +111,16 @@ class LeaseState(Request):
         return lease_refused(f"lease {self.number} {text}", ending.cause, ending.index)
 
     def scope(self, fence: Fence | tuple[int, int] | None = None, attempt: int = 0) -> LeaseScope:
-        """Return what makes a command act for the lease."""
+        """Return the `fence=` value that makes a command act for the lease, including `fence`."""
         resource_id, token = (None, None) if fence is None else fence_pair(fence)
         return LeaseScope(resource_id, token, self.number, self._secret, attempt)
 
     # In the event loop
 
     async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
-        """Send an idempotent command of the directory, again if a session ends meanwhile."""
+        """Send an idempotent lease command, and retry temporary failures until `left` expires."""
         self.client.check_alone(f"this call of lease {self.number}")
-        retry = None  # most calls need none
+        retry = None  # created on the first failure
         while self.ending is None:
             try:
                 call = _Question(self, operation, *args)
@@ -132,7 +134,11 @@ class LeaseState(Request):
         raise self.error()
 
     async def ensure_live(self, left: Deadline) -> None:
-        """Raise LeaseLost unless time remains. Another process may have renewed the lease."""
+        """Raise LeaseLost unless the lease has time left.
+
+        If the local deadline has passed, ask the cluster first: another process may have renewed
+        it.
+        """
         self.notice_lapse()
         if not self.remaining():
             await self.ask(Directory.inspect_lease, left=left)
@@ -140,7 +146,11 @@ class LeaseState(Request):
                 raise self.error()
 
     async def revoke(self, left: Deadline) -> None:
-        """End the lease. Its claims end first: their grants pass on before the answer arrives."""
+        """Revoke the lease in the cluster.
+
+        Its local claims end first, because the next waiters can get their grants before the
+        response arrives.
+        """
         self.client.check_alone(f"revoking lease {self.number}")
         self.client.check_running()
         self.stop_claims()
@@ -153,7 +163,7 @@ class LeaseState(Request):
         self.deadline = -math.inf
 
     def learn(self, sent_at: float, remaining_ms: int, ttl_ms: int, label: str) -> None:
-        """Adopt the answer to a request that was sent at this time."""
+        """Update the deadline, TTL and label from the response to a request sent at `sent_at`."""
         self.notice_lapse()
         self.ttl_s, self.label = ttl_ms / 1000, label
         if self.ending is None:
@@ -175,7 +185,7 @@ class LeaseState(Request):
                 claim.on_lapse()
 
     def add(self, claim: Dependent) -> None:
-        """Watch the deadline for a claim."""
+        """Register a claim, to be notified when the deadline passes or the lease ends."""
         if not self._claims:
             self.client.requests.add(self)
         self._claims[claim] = None
@@ -190,7 +200,7 @@ class LeaseState(Request):
             self._timer = None
 
     def answered(self, error: FolkmootError | None) -> None:
-        """Plan the next background request, after the answer to the last."""
+        """Schedule the next background renewal or inspection, now that the last has finished."""
         self._is_asking = False
         pause_s = self.ttl_s / 10  # also limits the backoff, which must not outlast the lease
         if error is None:
@@ -200,7 +210,7 @@ class LeaseState(Request):
         self._plan(pause_s)
 
     def wake(self) -> None:
-        """Renew or inspect the lease if that is due, and lapse at the deadline."""
+        """Handle the timer: report a passed deadline, or renew or inspect the lease if due."""
         self.notice_lapse()
         if self._claims and self.remaining() and self.client.now() >= self._due_at() - _EARLY_S:
             self.ask_in_background()
@@ -237,7 +247,7 @@ class LeaseState(Request):
             self.end(Ending(payload[1], index))
 
     def on_new_session(self) -> None:
-        """Catch up: events for the previous session are lost."""
+        """Refresh the lease's state, because events for the previous session may have been lost."""
         self.ask_in_background()
 
     def has_timer(self, timer: _Timer) -> bool:
@@ -246,7 +256,10 @@ class LeaseState(Request):
 
     @property
     def attempt(self) -> int:
-        """The attempt for its own commands: they ask for events while it has claims."""
+        """The attempt ID for commands about the lease itself: 1 while it has claims, otherwise 0.
+
+        A nonzero value subscribes the session to the lease's events.
+        """
         return int(bool(self._claims))
 
 

@@ -36,7 +36,7 @@ class TransactionRelease(Call[Any]):
         self._claim = claim
 
     async def run(self) -> None:
-        """Send it and wait for the answer. The claim's block continues."""
+        """Add the release to the transaction and await the result, without cancelling the block."""
         claim = self._claim
         claim.check()
         claim.apply(Input.RETURN)
@@ -62,7 +62,9 @@ class TransactionRelease(Call[Any]):
 
 
 class _SiblingRelease(TransactionRelease):
-    """Stands for a mutex of the cluster's other session, which alone can release it.
+    """Releases, with a transaction, a mutex that the other session of a shared:// cluster holds.
+
+    Only that session can send the release, so the release cannot be part of the transaction.
 
     The transaction requires the grant, and the release follows the commit. The next holder
     therefore sees all of the transaction's writes.

@@ -20,7 +20,9 @@ class PermitQueue:
         self.unconfirmed: dict[int, int] = {}
         """For a session that has waiters, the log time of its oldest unconfirmed grant."""
         self.promised_until = 0
-        """The log time of the latest timeout that was accepted since the queue was last empty."""
+        """The latest log time at which a waiter times out, among all waiters that were accepted
+        since the queue was last empty.
+        """
 
     def __len__(self) -> int:
         return len(self._counts)
@@ -50,7 +52,10 @@ class PermitQueue:
             self.unconfirmed.pop(session, None)
 
     def snapshot(self) -> list[Any]:
-        """Return fields to append to the limiter's. An empty queue keeps the older format."""
+        """Return fields to append to the limiter's snapshot.
+
+        An empty queue adds none, so that earlier releases can read the snapshot.
+        """
         waiters = [[*key, count] for key, count in self._counts.items()]
         promise = [self.promised_until] if self.promised_until else []
         return [waiters, sorted(self.unconfirmed.items()), *promise] if waiters else []

@@ -1,8 +1,9 @@
 """One attempt to get permits from a rate limiter.
 
-Under overload, the oldest waiter is the one that is about to give up, so a grant often crosses its
-cancellation. A refund would go to the next waiter, which is just as close to giving up. An unwanted
-grant therefore passes directly to this client's oldest waiter, and is refunded if there is none.
+Under overload, the oldest waiter is the one closest to being cancelled, so its grant often arrives
+after it has left. A refund would go to the next waiter, which would probably have left too after
+the round trip. An unwanted grant therefore passes directly to this client's oldest waiter for the
+same number of permits, and is refunded if there is none.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Reservation(NamedTuple):
     place: int
     accrual_ms: int | None = None
     granted_at: int | None = None
-    """The log time, if they came from the queue."""
+    """The log time in ms of the grant, or None if the request was never queued."""
 
 
 class _Asking(Call[Any]):
@@ -35,7 +36,8 @@ class _Asking(Call[Any]):
 
     def finished(self) -> None:
         super().finished()
-        notify, self.on_answer = self.on_answer, None  # a cycle would keep the resource open
+        # Clear the callback, because a reference cycle would keep the resource open.
+        notify, self.on_answer = self.on_answer, None
         if notify is not None:
             notify()
 
@@ -46,7 +48,8 @@ class _Withdrawal(Undo):
 
     def finished(self) -> None:
         super().finished()
-        if self.error is not None or self.value[1]:  # otherwise its event may be on the way
+        # If the request was no longer queued, keep it registered: its event may still arrive.
+        if self.error is not None or self.value[1]:
             self.resource.client.requests.remove(self.request)
 
 
@@ -68,7 +71,7 @@ class PermitRequest(Request):
         self.resource, self._requests, self._count = resource, client.requests, count
         self.reservation: Reservation | None = None
         self.decided: Waiter[None] = Waiter()
-        """Completes with a reservation, or without one if the request has lost its place."""
+        """Completes when `reservation` is set, or when the request loses its place in the queue."""
         self._is_left = False
         self._queued_at: int | None = None
         if queues:
@@ -93,7 +96,8 @@ class PermitRequest(Request):
         asked_at = now()
         if asked_at - self._sent_at - (granted_at - self._queued_at) / 1000 <= tolerance_s:
             return False
-        # A slow network looks the same from here, and so does an election, which pauses log time.
+        # By the local clock the grant seems old, but a slow network has the same effect, and so has
+        # a Raft election, which pauses log time. Fetch the current log time to find out.
         log_time: int = (await self.undo().wait())[0]
         return (log_time - granted_at) / 1000 - (now() - asked_at) > tolerance_s
 
@@ -110,11 +114,14 @@ class PermitRequest(Request):
             self.undo()
 
     def _drop_unsent(self) -> bool:
-        """Withdraw the command unless it was sent. A timeout may have done so already."""
+        """Withdraw the command if it is unsent, and return whether it was never sent.
+
+        A timeout may have withdrawn it already.
+        """
         return self.resource.client.core.pipeline.withdraw(self.call) or not self.call.sequence
 
     def undo(self) -> Undo:
-        """Leave the queue. This also confirms the session's grants, and returns the log time."""
+        """Send `withdraw`, which also confirms the session's grants and returns the log time."""
         call = _Withdrawal(self.resource, RateLimiterMachine.withdraw.__name__, (self.key,), None)
         call.request = self
         return call.issue()
@@ -153,7 +160,10 @@ class PermitRequest(Request):
             self.decided.set_result(None)
 
     def inherit(self, reservation: Reservation, count: int) -> bool:
-        """Take another request's grant and leave the queue, if this one waits for that count."""
+        """Take over another request's permits, if this request is queued for the same count.
+
+        Return whether it took them, in which case it also leaves the queue.
+        """
         if self._is_left or self.decided.done or self._queued_at is None or count != self._count:
             return False
         self._receive(reservation)

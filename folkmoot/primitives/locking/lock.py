@@ -1,20 +1,21 @@
-"""Lock: one holder at a time, first come, first served, with a fencing token.
+"""A fair distributed lock with fencing tokens. `lock_machine.py` is the server side.
 
-WHAT IT PROMISES. At any index of the log at most one grant holds. It ends by release, by an
-operator's force, or with its session, and in that same entry the next in the queue has it: a
-hand-off is one entry, or some more behind a session that had thousands of locks. Waiting is part of
-the replicated state, so a wait has a place, is listed, and is withdrawn by cancellation, by its
-timeout (on log time), or with its session.
+Guarantees:
 
-GUARDED CODE. The body of `async with` is cancelled before the cluster can grant the lock to another
-session; then LockLost is raised. So it either held throughout or raises.
+* At any log index, the lock has at most one holder. Each grant has a higher token than the last.
+* Waiters are served in order of arrival. The queue is replicated, so it survives a failover. A
+  waiter leaves it on cancellation, on its timeout (in log time), or when its session ends.
+* A grant ends when it is released, when an operator breaks the lock, or when its session ends. The
+  same log entry grants the lock to the next waiter. After the end of a session, that can take
+  longer if a lock delay is set or the session had thousands of locks.
+* If the session is about to expire, the body of `async with` is cancelled before the cluster can
+  grant the lock to another session. A block that loses the lock raises `LockLost`.
 
-WHAT IT DOES NOT. Without its fencing token a lock is ADVISORY: a process can be paused between its
-last look at the lock and its write elsewhere, and what it has sent cannot be called back. Pass the
-token on, and let the receiver refuse smaller ones. This toolkit's own writes do so for
-`fence=grant`. Threads, and loops that never await, have to ask `held.check()`.
-
-The machine behind it is in `lock_machine.py`.
+Without its fencing token, the lock is only advisory. A process can be paused between checking the
+lock and writing to another system, and a write that it has sent cannot be recalled. Send the token
+with each write, and make the receiver reject tokens below the highest that it has seen. For
+Folkmoot's own writes, pass `fence=grant`. Threads, and loops that never await, cannot be cancelled
+and must call `held.check()`.
 """
 
 from __future__ import annotations
@@ -127,7 +128,7 @@ class Lock(Entered, Watchable):
 
     @staticmethod
     def configuration(lock_delay: Duration | None = None) -> dict[str, int]:
-        """Return what a lock is made with whose next grant waits so long after a lost holder."""
+        """Validate `lock_delay`, and return the configuration for a new lock's machine."""
         if lock_delay is None:
             return {}
         config = {"lock_delay_ms": round(seconds(lock_delay, "lock_delay") * 1000)}

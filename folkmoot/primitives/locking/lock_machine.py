@@ -1,11 +1,22 @@
-"""The lock's state machine: one session holds it at a time (see `base/grant_machine.py`).
+"""The lock's state machine: a `HeldMachine` with a capacity of one.
 
-Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `lock.py` is the other half, and
-says what a user may rely on.
+Pure: no I/O, no clock, no randomness. `lock.py` is the client side, and states the guarantees.
 
-    commands   acquire(request, timeout_ms, ttl_ms, label) -> token, or 0 where it waits
-               break_lock(token or nil) -> token, or 0
-    queries    describe()     peek() -> client, or nil
+    state      the holder, the queue of waiters, the last fencing token, the configured lock
+               delay, and the end of a running delay
+    commands   acquire(request, timeout_ms, ttl_ms, label) -> token, or 0 if not granted yet
+               break_lock(token or nil) -> the evicted holder's token, or 0
+               release, withdraw and extend: see `base/grant_machine.py`
+    queries    describe()     peek() -> the first waiter's client name, or nil
+    events     to a claim's owner: grant, timed_out, ended, revoked (`base/grant_queue.py`)
+               to watchers: granted, freed (`base/grant_machine.py`)
+
+Invariants:
+
+* There is at most one holder, and fencing tokens strictly increase.
+* Waiters are granted the lock in order of arrival. Only a hand-over bypasses the queue.
+* After a grant expires with its session, the lock stays vacant for `lock_delay_ms`, unless
+  `break_lock` ends the delay.
 """
 
 from __future__ import annotations
@@ -25,7 +36,7 @@ _DELAY = "delay"
 
 
 class LockState(HeldState):
-    """The answer of a lock's `describe`. Times are log time in ms."""
+    """The result of a lock's `describe` query. Times are log time in ms."""
 
     lock_delay_ms: int
     delayed_until: int | None
@@ -34,7 +45,7 @@ class LockState(HeldState):
 class LockMachine(HeldMachine, ConfigurableMachine):
     """The replicated state of one lock.
 
-    - While the delay after a lost holder runs, the size is 0, so that nobody is granted it.
+    - During a lock delay, the grant queue's capacity is 0, so that no waiter is granted the lock.
     """
 
     type_name = "lock"
@@ -44,7 +55,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
     }
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Take `lock_delay_ms`: after a holder was lost, the next grant waits so long."""
+        """Read `lock_delay_ms`, the time between the loss of a holder and the next grant."""
         super().__init__(config)
         self._delay_ms: int = config.get("lock_delay_ms", 0)
         self._delayed_until: int | None = None
@@ -58,14 +69,20 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         ttl_ms: Milliseconds = 0,
         label: Label = "",
     ) -> int:
-        """Take the lock (returns the token) or wait for it (returns 0; a timeout of 0: do not)."""
+        """Grant the lock and return the token, or queue the request and return 0.
+
+        If `timeout_ms` is 0, a request that cannot be granted returns 0 without being queued.
+        """
         return self.claim(context, request, timeout_ms, 1, ttl_ms, label)
 
     @command
     @frees
     @operates
     def break_lock(self, context: Context, token: int | None = None) -> int:
-        """Take the lock from its holder (`token`: only from that one), and end a delay."""
+        """Evict the holder and end any lock delay. Return the holder's token, or 0 if none.
+
+        Raise NotHeld if `token` is given and is not the current holder's.
+        """
         holder = self._grants.holder
         if token is not None and (holder is None or holder.token != token):
             raise NotHeld(f"token {token} does not hold the lock")
@@ -81,7 +98,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
 
     @query
     def describe(self, context: QueryContext) -> LockState:
-        """Say who holds, who waits in which order, and since when."""
+        """Return the holder, the waiters in queue order, and the state of the lock delay."""
         return {
             **self.parties(context),
             "lock_delay_ms": self._delay_ms,
@@ -90,12 +107,12 @@ class LockMachine(HeldMachine, ConfigurableMachine):
 
     @query
     def peek(self, context: QueryContext) -> str | None:
-        """Return the name of the client that is next, or None where nobody waits."""
+        """Return the client name of the first waiter with a live session, or None."""
         waiting = (claim.session for claim in self._grants.queue())
         return next((context.client_name(one) for one in waiting if context.lives(one)), None)
 
     def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
-        """Begin the delay where the holder was lost."""
+        """Notify watchers, and start the lock delay if one is set and the grant expired."""
         super().freed(context, claims, cause)
         if cause == "expired" and self._delay_ms:
             self._grants.size = 0
@@ -103,7 +120,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
             context.set_deadline(_DELAY, self._delayed_until)
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """End the delay after a lost holder, or a claim whose timeout ran out."""
+        """End the lock delay, or pass any other deadline to the base class."""
         if key == _DELAY:
             self._end_delay(context)
         else:
@@ -118,7 +135,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         self._delay_ms = config["lock_delay_ms"]
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
-        """Set the delay for future losses. A running delay keeps its end."""
+        """Set the lock delay for holders that are lost later. A running delay is not affected."""
         config = self.folkmoot_validate(LockMachine, changes)
         context.accept()
         self.folkmoot_load_config(config)
@@ -129,7 +146,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         return self._delayed_until is not None
 
     def is_empty(self) -> bool:
-        """Say whether nobody holds or waits, and no delay runs."""
+        """Return whether the lock has no claims, no running delay and no `configure()` settings."""
         if self.folkmoot_is_configured:
             return False
         return self._delayed_until is None and super().is_empty()
@@ -143,11 +160,11 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
-        """Return the delay as well."""
+        """Return the end of a running lock delay, and the grant queue."""
         return [self._delayed_until, super().state()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Load the result of `state()`."""
         self._delayed_until, grants = data
         super().load(grants)
         if self._delayed_until is not None:

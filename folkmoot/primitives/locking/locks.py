@@ -1,9 +1,13 @@
-"""Several locks at once: all or none.
+"""Acquire several locks together.
 
-They are claimed at once, with nothing in between. So whoever wants some of the same locks stands
-before or behind in all of their queues, and no two wait for each other, in whatever order they name
-them. Who waits for one of them holds those that were free. With a timeout of 0, none is taken
-unless all are free.
+Guarantees:
+
+* The caller gets all of the locks or, on an error, keeps none.
+* All requests are applied in one transaction. Two callers that want some of the same locks
+  therefore have the same order in every queue, and cannot deadlock with each other, in whatever
+  order they name the locks.
+* While a caller waits for some locks, it holds the ones that it has been granted. With a timeout of
+  0, no lock is taken unless all are free.
 """
 
 from __future__ import annotations
@@ -105,14 +109,16 @@ class Locks:
             try:
                 return await self._obtain(left.seconds())
             except WaitDropped:
-                continue  # all are given back, and are requested together again
+                continue  # all claims were released, so request them together again
             except Deadlock:
-                # Some were taken over from another process, past those who had waited for them. All
-                # are given back now, so the next time this one stands where it belongs.
+                # A hand-over from another process can give this client some of the locks ahead of
+                # earlier waiters, which breaks the common queue order. All claims are released by
+                # now, so a retry restores that order. Inside a block that holds other grants,
+                # however, the deadlock may be real.
                 if client.enclosing_grants():
                     raise
             except (GrantLost, OperationTimeout):
-                await client.decided()  # not in the midst of a hand-over
+                await client.decided()  # wait for the outcome of any hand-over in progress
                 raise
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
@@ -149,7 +155,7 @@ class Locks:
         return Grants((name, Grant(wait.claim)) for name, wait in waits.items())
 
     async def __aenter__(self) -> Grants[Grant]:
-        """Wait for all of them, at most for the timeout; return the grants by name."""
+        """Acquire all the locks within the timeout, and return the grants by lock name."""
         if self._stack is not None:
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._stack = AsyncExitStack()
@@ -174,7 +180,7 @@ class Locks:
 
 
 class _AllGranted(Waiter[None]):
-    """What several claims wait for: that all are granted, or one never will be."""
+    """A waiter that several claims share. It completes when all are granted or one fails."""
 
     __slots__ = ("_missing",)
 
@@ -185,14 +191,17 @@ class _AllGranted(Waiter[None]):
             claim.decided, claim.group = self, claims
 
     def set_result(self, value: None) -> None:
-        """Count one that is granted, or given up."""
+        """Count one claim as granted or abandoned, and complete after the last one."""
         self._missing -= 1
         if self._missing <= 0:
             super().set_result(value)
 
 
 async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
-    """Claim all at once, and wait until all are held. What fails is given up by the caller."""
+    """Request all locks in one transaction, and wait until all are held.
+
+    If this raises, the caller must abandon the claims.
+    """
     claims = [wait.claim for wait in waits]
     granted, client = _AllGranted(claims), claims[0].client
     with CommandCollector(client) as acquire:
@@ -205,16 +214,18 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
     except UNANSWERED as error:
         raise await waits[0].why_not(error) from error
     if refused is not None:
-        with suppress(NotDone):  # it says so where the lock is not free
+        with suppress(NotDone):  # NotDone only means that the lock was not free
             await waits[refused].finish()
         waits[refused].answered(0)
     for wait, call in zip(waits, acquire.calls, strict=True):
         wait.answered(await call.wait(NO_TIMEOUT))
     await (granted.wait() if granted.done else until_granted(claims))
-    if ttl_ms:  # from now on: that of the first is not to run out while the last is waited for
+    # Start the TTLs only now, so that the first lock cannot expire during the wait for the last.
+    if ttl_ms:
         with CommandCollector(client) as extend:
             for claim in claims:
                 claim.resource.send(LockMachine.extend, claim.token, ttl_ms)
-        await extend.refused()  # where one was lost, this client has heard so before
+        # This is refused if a lock was lost. The client then already knows, and `check` raises.
+        await extend.refused()
     for claim in claims:
         claim.check()

@@ -1,10 +1,11 @@
-"""RateLimiter: so many per second, or per hour, in all processes together.
+"""A rate limit that all processes share. `rate_limiter_machine.py` is the server side.
 
-WHAT IT PROMISES. Within any time no more pass than the rate gives for it, and the burst. Time is
-log time, which stands still while there is no leader. A waiter that wakes too late, as after an
-event loop stall, reserves again: otherwise all overdue waiters would pass together.
+Guarantees:
 
-The machine behind it is in `rate_limiter_machine.py`.
+* In any interval, the permits issued are limited to the rate times the interval, plus the burst.
+  Intervals are measured in log time, which pauses while the cluster has no leader.
+* Waiters are served in order of arrival. A waiter that wakes too late, as after an event loop
+  stall, requests its permits again. Otherwise all overdue waiters would proceed together.
 """
 
 from __future__ import annotations
@@ -54,7 +55,10 @@ def _is_fractional(rate: object) -> bool:
 
 
 def _whole_rate(rate: Any, per_s: float) -> tuple[int, int]:
-    """Return whole permits and milliseconds. A fraction is rounded up, over a longer period."""
+    """Return the rate as integers: (permits, period in ms).
+
+    A fractional number of permits is rounded up, and the period is lengthened to match.
+    """
     if not isinstance(rate, float):
         return integer(rate, "rate", 1), round(per_s * 1000)
     if not 1 / COUNT_MAX <= rate <= COUNT_MAX:
@@ -91,7 +95,7 @@ class RateLimiter(Proxy):
 
     @staticmethod
     def configuration(rate: float, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
-        """Return what a limiter is made with that lets so many pass per time."""
+        """Validate the rate, and return the configuration for a new limiter's machine."""
         if seconds(per, "per") < 0.001:
             raise UsageError(f"per={per!r}: the period must be at least 0.001 seconds")
         rate, per_ms = _whole_rate(rate, seconds(per, "per"))
@@ -151,20 +155,25 @@ class RateLimiter(Proxy):
         return f"rate limiter {self.name!r}: {permits} available in {wait_s:g} s"
 
     async def _acquire(self, count: int, timeout: Duration | None) -> float:
-        """Take permits and wait for them; return 0, or in how many seconds they would be free."""
+        """Wait for permits and return 0.
+
+        If the wait would exceed the timeout, take no permits and return that wait in seconds.
+        """
         deadline = Deadline(timeout)
         most_ms = None if timeout is None else round(seconds(timeout) * 1000)
         if most_ms == 0:
-            timeout = self._client.config.connect_timeout_s  # it does ask the cluster
+            # A call that does not wait for permits still needs time for the round trip.
+            timeout = self._client.config.connect_timeout_s
         count, leniency = integer(count, "count", 1), 1
-        retry: Retry | None = None  # an accepted caller outlasts its session and a deletion
+        # Set once a request is accepted. The call then survives a lost session or a deletion.
+        retry: Retry | None = None
         resource = self._resource
         while True:
             if retry is not None and (old := resource.target).deleted:
                 client = cast("Client", self._client)
                 resource = client.resource(old.name, old.type_name, 1, old.config)
             queues = most_ms != 0 and _no_queue_until.get(self._client, -math.inf) <= loop_clock()()
-            queues &= not resource.target.deleted  # such a handle receives no events
+            queues &= not resource.target.deleted  # a deleted resource's handle gets no events
             request = PermitRequest(resource, count, most_ms, queues=queues)
             call = request.call
             try:
@@ -278,7 +287,7 @@ class RateLimiter(Proxy):
         """
         if level(options.get("consistency", Consistency.LINEARIZABLE)) is Consistency.LINEARIZABLE:
             deadline = Deadline(options.get("timeout"))
-            with suppress(FolkmootError):  # the read reports whatever also prevents reading
+            with suppress(FolkmootError):  # if the error also affects reads, `_read` raises it
                 await self._client.directory.send(REQUIRE).wait(deadline.seconds())
             options["timeout"] = deadline.seconds()
         found, _ = await self._read(RateLimiterMachine.describe, **options)

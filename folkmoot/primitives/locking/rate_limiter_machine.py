@@ -1,15 +1,16 @@
-"""The rate limiter's replicated half: when the next one may go, on log time.
+"""The rate limiter's state machine, which uses the generic cell rate algorithm (GCRA).
 
-Pure: no I/O, no clock, no randomness. `rate_limiter.py` is the other half.
+Pure: no I/O, no clock, no randomness. `rate_limiter.py` is the client side.
 
-Each permit takes `interval` of log time. `_next` is when all that were given out are used up, if
-one is used per interval; it may lie `burst` intervals ahead. (This is known as GCRA.)
+One permit accrues in each interval of `per_ms / rate` of log time. `_next` is the time by which all
+permits issued so far will have accrued. The invariant is that permits become usable only when they
+leave `_next` at most `burst` intervals in the future.
 
 From feature level 6, callers wait in a queue and get their permits only when these are due, so a
-waiter that leaves costs nothing. Earlier levels and clients reserve ahead with `acquire`. Permits
-that were handed out return only by `refund`, never at the end of a session, whose process may still
-use them.
+waiter that leaves costs nothing. Earlier levels and clients reserve ahead with `acquire`. Issued
+permits return only by `refund`, never at the end of a session, whose process may still use them.
 
+    state      the settings, `_next`, the refunded time ranges, and the queue of waiters
     commands   acquire(count, most_ms) -> [ms to wait, place]; or the ms alone, if they exceed
                                           most_ms and nothing was taken
                enqueue(request, count, most_ms) -> the same, or [log time] if it is queued
@@ -17,10 +18,11 @@ use them.
                refund(count, place)
     queries    describe()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
-               absent [request]
+               absent [request]     the waiter was dropped because its session seems dead
 
-Once configured, `acquire` appends the ms that its permits take to accrue, because the client's own
-settings may be outdated.
+`place` is the value of `_next` after a reservation, and identifies the reservation in a refund.
+Once the limiter has been reconfigured, `acquire` also returns the ms that its permits take to
+accrue, because the client's own settings may be outdated.
 """
 
 from __future__ import annotations
@@ -39,15 +41,15 @@ COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
 _FREE = "free"
 LONGEST = 1 << 58
-"""Microseconds: what one may have to wait at most, some thousand years."""
+"""The longest possible wait in microseconds, about 9,000 years."""
 RETURNED_MAX = 1000
 SCALE = 1000
-"""Log time is counted in microseconds here, so that 1000 and more per second can be told apart."""
+"""Microseconds per millisecond. Counting in microseconds allows rates above 1,000 per second."""
 QUEUE_LEVEL = 6
 QUEUED_MAX = 100_000
-"""Waiters of one limiter. Further callers are told the wait, and try again."""
+"""The most waiters of one limiter. Further callers receive the expected wait, and retry."""
 SERVED_MAX = 1000
-"""Waiters that one call serves. The deadline continues with the rest."""
+"""The most waiters that one call of `_serve` handles. The next deadline continues with the rest."""
 CONFIRM_MS = 3000
 """A session that leaves a grant unconfirmed for this long gets no more: it may be dead."""
 CATCH_UP_MS = 50
@@ -57,13 +59,13 @@ GRANTED, ABSENT = "done", "absent"
 
 
 class RateLimiterState(TypedDict):
-    """The answer of a rate limiter's `describe`."""
+    """The result of a rate limiter's `describe` query."""
 
     available: int
 
 
 class RateLimiterMachine(ConfigurableMachine):
-    """When the next permits are free."""
+    """The replicated state of one rate limiter."""
 
     type_name = "rate_limiter"
     can_be_tried = True
@@ -74,7 +76,7 @@ class RateLimiterMachine(ConfigurableMachine):
     }
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Take `rate` permits per `per_ms`, of which `burst` may be used at once."""
+        """Read the settings: `rate` permits accrue per `per_ms`, up to a stock of `burst`."""
         super().__init__(config)
         self._rate: int = config.get("rate", 1)
         self._per = config.get("per_ms", 1000) * SCALE
@@ -82,8 +84,8 @@ class RateLimiterMachine(ConfigurableMachine):
         self._next = 0
         self._queue = PermitQueue()
         self._returned: dict[int, int] = {}
-        """Stretches of time that were given back while others stood behind them: end -> begin.
-        Those that touch are joined.
+        """Refunded time ranges that cannot be reused yet, because later reservations follow them.
+        Maps the end of each range to its start. Adjacent ranges are merged.
         """
         if self._burst * self._per // self._rate > LONGEST:
             raise ConfigError(f"{config}: the burst is refilled in years: take another rate")
@@ -92,12 +94,16 @@ class RateLimiterMachine(ConfigurableMachine):
     def acquire(
         self, context: Context, count: Count, most_ms: Milliseconds | None
     ) -> tuple[int, int] | tuple[int, int, int] | int:
-        """Take permits, which are free in so many milliseconds, unless that is too long."""
+        """Reserve permits, and return the wait in ms and the reservation's `place` for `refund`.
+
+        If the wait would exceed `most_ms`, reserve nothing and return only the wait.
+        """
         wait_ms = self._wait_behind_queue(context, count)
         if most_ms is not None and wait_ms > most_ms:
             return wait_ms
         self._accept(context, count)
-        self._serve(context, until=math.inf)  # or reservations would starve the queue
+        # Reserve for the queued waiters first, or direct reservations would starve them.
+        self._serve(context, until=math.inf)
         wait_ms = self._wait_ms(context, count)
         self._next = max(self._next, context.time * SCALE) + self._accrual(count)
         self._schedule(context)
@@ -141,8 +147,10 @@ class RateLimiterMachine(ConfigurableMachine):
     @command
     @frees
     def refund(self, context: Context, count: Count, place: int) -> None:
-        """Give back permits that were not used. They are free once nobody stands behind them: so
-        others keep their places, and no more may pass than the rate says.
+        """Refund the unused permits of the reservation that ends at `place`.
+
+        They become available only if no later reservation remains. Other callers thus keep their
+        reserved times, and the rate is not exceeded.
         """
         now = context.time * SCALE
         if count > self._burst or not now < place <= self._next:
@@ -161,7 +169,7 @@ class RateLimiterMachine(ConfigurableMachine):
 
     @query
     def describe(self, context: QueryContext) -> RateLimiterState:
-        """Return how many are free now."""
+        """Return the number of permits available now, after those that waiters have requested."""
         ahead = max(0, self._next - context.time * SCALE)
         used = -(-ahead * self._rate // self._per)
         return {"available": max(0, self._burst - used - self._queue.permits)}
@@ -184,7 +192,8 @@ class RateLimiterMachine(ConfigurableMachine):
         context.accept()
         had_waiters = bool(self._queue)
         if config["rate"] * per < rate * config["per_ms"] * SCALE or config["burst"] < self._burst:
-            self._serve(context, until=self._queue.promised_until)  # accepted timeouts still hold
+            # Reserve at the old rate first, so that waiters still meet their accepted timeouts.
+            self._serve(context, until=self._queue.promised_until)
         self.folkmoot_load_config(config)
         now = context.time * SCALE
         if self._next > now and rate * self._per != per * self._rate:
@@ -216,16 +225,16 @@ class RateLimiterMachine(ConfigurableMachine):
         return WAITER_BYTES * len(self._queue)
 
     def idle(self) -> bool:
-        """Say whether it is as new."""
+        """Return whether the limiter is in its initial state, so that it can be discarded."""
         return not (self._next or self._returned or self._queue or self.folkmoot_is_configured)
 
     def snapshot(self) -> Any:
-        """Return the time, the refunded stretches, and the queue."""
+        """Return `_next`, the refunded time ranges, the queue, and any configured settings."""
         returned = sorted(self._returned.items())
         return self.folkmoot_wrap([self._next, returned, *self._queue.snapshot()])
 
     def restore(self, data: Any) -> None:
-        """Take what `snapshot` gave."""
+        """Load the result of `snapshot()`."""
         self._next, returned, *queue = self.folkmoot_unwrap(data)
         self._returned = dict(returned)
         self._queue.restore(queue)
@@ -234,7 +243,9 @@ class RateLimiterMachine(ConfigurableMachine):
         return int(count * self._per // self._rate)
 
     def _ahead(self, context: Context, count: int) -> int:
-        """Return how far ahead `_next` would be after this many more permits."""
+        """Return how many microseconds `_next` would be in the future after `count` more
+        permits.
+        """
         return max(0, self._next - context.time * SCALE) + self._accrual(count)
 
     def _wait_ms(self, context: Context, count: int) -> int:

@@ -1,10 +1,11 @@
-"""ReadWriteLock: many readers or one writer, first come, first served, with a token per grant.
+"""A lock for many readers or one writer. `read_write_lock_machine.py` is the server side.
 
-WHAT IT PROMISES. At any index of the log there is one writer and no reader, or no writer. Nobody
-passes who came first: readers that come behind a waiting writer wait for it, so that no writer is
-starved. Code that reads or writes is guarded as under a lock.
+Guarantees:
 
-The machine behind it is in `read_write_lock_machine.py`.
+* At any log index, a writer that holds the lock is its only holder.
+* Requests are served in order of arrival. Readers that arrive after a waiting writer wait for that
+  writer, so writers are not starved.
+* Each grant has its own fencing token, and guards its block as described in `lock.py`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,15 @@
-"""The replicated half of a lock for readers and writers: a reader holds 1, a writer all.
+"""The read-write lock's state machine: a `SharedMachine` with a capacity of `ALL` units.
 
-Pure: no I/O, no clock, no randomness. `read_write_lock.py` is the other half.
+Pure: no I/O, no clock, no randomness. `read_write_lock.py` is the client side.
 
-    commands   acquire(request, timeout_ms, writes, ttl_ms, label) -> token, or 0 where it waits
+    state      the holders, the queue of waiters, and the last fencing token
+    commands   acquire(request, timeout_ms, writes, ttl_ms, label) -> token, or 0 if not granted yet
                downgrade(token)
+               release, withdraw, extend and evict: see `base/grant_machine.py`
+    queries    describe()
+    events     see `base/grant_machine.py`
+
+Invariant: a reader holds one unit and a writer holds all, so a writer is always the only holder.
 """
 
 from __future__ import annotations
@@ -19,7 +25,7 @@ ALL = 1 << 31
 
 
 class ReadWriteLockMachine(SharedMachine):
-    """Many readers, or one writer."""
+    """The replicated state of one read-write lock."""
 
     type_name = "read_write_lock"
     can_be_tried = True
@@ -37,11 +43,14 @@ class ReadWriteLockMachine(SharedMachine):
         ttl_ms: Milliseconds = 0,
         label: Label = "",
     ) -> int:
-        """Read or write (returns the token), or wait for it (returns 0; a timeout of 0: do not)."""
+        """Grant a read or write lock and return the token, or queue the request and return 0.
+
+        If `timeout_ms` is 0, a request that cannot be granted returns 0 without being queued.
+        """
         return self.claim(context, request, timeout_ms, ALL if writes else 1, ttl_ms, label)
 
     @command
     @frees
     def downgrade(self, context: Context, token: int) -> None:
-        """Let a writer go on as a reader, beside those who are next."""
+        """Turn a write grant into a read grant, and admit the readers at the head of the queue."""
         self.reduce(context, token, 1)

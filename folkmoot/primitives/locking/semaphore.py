@@ -1,11 +1,14 @@
-"""Semaphore: so many permits, held by several; first come, first served, with a token per grant.
+"""A fair distributed semaphore. `semaphore_machine.py` is the server side.
 
-WHAT IT PROMISES. At any index of the log no more permits are held than there are (but see
-`resize`). A claim gets all its permits at once, and nobody passes who came first: who wants many is
-not starved by those who want few. Permits return by release, by an operator's force, and with their
-session, and in that same entry the next have them. Code under permits is guarded as under a lock.
+Guarantees:
 
-The machine behind it is in `semaphore_machine.py`.
+* At any log index, the permits held do not exceed the size, unless the size was lowered while they
+  were held.
+* A request gets all its permits at once. Requests are served in order of arrival, so small requests
+  cannot starve a large one.
+* Permits return when they are released, when an operator evicts their holder, or when their session
+  ends. The log entry that frees them also grants them to the next waiters.
+* Each grant has its own fencing token, and guards its block as described in `lock.py`.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ class Semaphore(Entered, Shared):
 
     @staticmethod
     def configuration(permits: int | None = None) -> dict[str, int]:
-        """Return what a semaphore is made with that has so many permits."""
+        """Validate `permits`, and return the configuration for a new semaphore's machine."""
         config = {} if permits is None else {"permits": integer(permits, "permits", 1)}
         SemaphoreMachine(config)
         return config

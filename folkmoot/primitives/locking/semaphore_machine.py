@@ -1,10 +1,19 @@
-"""The semaphore's replicated half: a part is a number of permits (see `base/grant_machine.py`).
+"""The semaphore's state machine: a `SharedMachine` with one unit of capacity for each permit.
 
-Pure: no I/O, no clock, no randomness. `semaphore.py` is the other half.
+Pure: no I/O, no clock, no randomness. `semaphore.py` is the client side.
 
-    commands   acquire(request, timeout_ms, permits, ttl_ms, label) -> token, or 0 where it waits
+    state      the size, whether it was resized, the holders, the waiters, and the last token
+    commands   acquire(request, timeout_ms, permits, ttl_ms, label) -> token, or 0 if not granted
                drain(request) -> [token, permits]     keep(token, permits)
-               resize(permits) -> how many there were
+               resize(permits) -> the previous size
+               release, withdraw, extend and evict: see `base/grant_machine.py`
+    queries    describe()
+    events     see `base/grant_machine.py`
+
+Invariants:
+
+* A new grant never raises the number of held permits above the size.
+* No waiter requests more permits than the size.
 """
 
 from __future__ import annotations
@@ -23,11 +32,11 @@ Permits = Annotated[int, Between(1, PERMITS_MAX)]
 
 
 class SemaphoreMachine(SharedMachine, ConfigurableMachine):
-    """So many permits; after `resize` more may be held than there are."""
+    """The replicated state of one semaphore. After `resize`, held permits can exceed the size."""
 
     type_name = "semaphore"
     type_version = 2
-    """Since 2, one that was resized to the size that it was made with is kept as well."""
+    """From version 2, an unused semaphore is kept after any resize, even to its original size."""
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"permits": Permits}
 
@@ -35,7 +44,9 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         super().__init__(config)
         self._permits = self._grants.size = config.get("permits", 1)
         self._is_pinned = False
-        """It was resized, so it is kept: the next client could make it anew with another."""
+        """Whether the semaphore was resized. If so, it is kept even when unused, because the next
+        client could otherwise recreate it with a different size.
+        """
 
     @command
     def acquire(
@@ -47,14 +58,17 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         ttl_ms: Milliseconds = 0,
         label: Label = "",
     ) -> int:
-        """Take permits, all at once (returns the token), or wait for them (returns 0)."""
+        """Grant all the permits and return the token, or queue the request and return 0.
+
+        If `timeout_ms` is 0, a request that cannot be granted returns 0 without being queued.
+        """
         if permits > self._grants.size:
             raise LimitExceeded(f"{permits} permits are wanted, and there are {self._grants.size}")
         return self.claim(context, request, timeout_ms, permits, ttl_ms, label)
 
     @command
     def drain(self, context: Context, request: Request) -> tuple[int, int]:
-        """Take all permits that are free. Returns (token, permits), or (0, 0) where none are."""
+        """Grant all free permits. Return (token, permits), or (0, 0) if none can be granted."""
         free = self._grants.size - self._grants.held
         token = self.claim(context, request, 0, free) if free > 0 else 0
         return token, free if token else 0
@@ -62,18 +76,19 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
     @command
     @frees
     def keep(self, context: Context, token: int, permits: Permits) -> None:
-        """Give back all but so many of the permits that are held under a token."""
+        """Shrink the grant with this token to at most `permits`, and release the rest."""
         self.reduce(context, token, permits)
 
     @command
     @operates
     def resize(self, context: Context, permits: Annotated[int, Between(0, PERMITS_MAX)]) -> int:
-        """Change how many there are; return how many there were.
+        """Set the number of permits, and return the previous number.
 
-        Who waits for more than that is told, and waits no longer.
+        Waiters that requested more than the new number are removed and notified.
         """
         before = self._grants.size
-        context.accept()  # it has no condition, so it refuses no transaction
+        # Accept even an unchanged size, or an enclosing transaction would count as refused.
+        context.accept()
         self._grants.size = permits
         if context.version >= 2:
             self._is_pinned = True
@@ -98,7 +113,7 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         self.resize(context, self.folkmoot_validate(SemaphoreMachine, changes)["permits"])
 
     def is_empty(self) -> bool:
-        """Say whether nobody holds or waits, and nobody has said how many permits there are."""
+        """Return whether the semaphore has no claims, and was neither resized nor reconfigured."""
         if self.folkmoot_is_configured:
             return False
         return not self._is_pinned and self._grants.size == self._permits and super().is_empty()
@@ -112,10 +127,10 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
-        """Return who holds and waits, in the form of version 1 unless it is pinned."""
+        """Return the grant queue. It has the format of version 1 unless `_is_pinned` is set."""
         return {"resized": super().state()} if self._is_pinned else super().state()
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Load the result of `state()`."""
         self._is_pinned = type(data) is dict
         super().load(data["resized"] if self._is_pinned else data)
