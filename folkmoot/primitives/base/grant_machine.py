@@ -358,13 +358,13 @@ class HeldMachine(WatchedMachine):
         held = [one for one in own if one.token]
         mine = [one for one in held if one.until in (None, INHERITED)]
         context.worked(10 * len(held) + (len(own) - len(held)) // 4)
-        for claims in _by_thousands(mine):
+        for claims in _in_chunks(mine):
             self.freed(context, claims, "handed over")
             for claim in claims:
                 self._grants.hand_over(context, claim, heir, until)
         given = self._grants.give_inherited(context, heir) if mine else []
         tokens = {claim.token for claim in given}
-        for claims in _by_thousands([*given, *(one for one in mine if one.token not in tokens)]):
+        for claims in _in_chunks([*given, *(one for one in mine if one.token not in tokens)]):
             self.granted(context, claims)
         for claim in held:
             if claim.session == session:
@@ -501,7 +501,7 @@ def party(context: QueryContext, claim: Claim) -> Party:
     return claim.token, claim.session, name, claim.since, claim.part, claim.value.decode()
 
 
-def _by_thousands(claims: Sequence[Claim]) -> Iterator[Sequence[Claim]]:
+def _in_chunks(claims: Sequence[Claim]) -> Iterator[Sequence[Claim]]:
     """Split claims into chunks of `GRANTED_MAX`, the most that one event may list."""
     for start in range(0, len(claims), GRANTED_MAX):
         yield claims[start : start + GRANTED_MAX]

@@ -91,7 +91,7 @@ class _Wait(Request):
                 self.is_accepted = True
                 answer = await call.wait() or await self._result.wait()
             if scope.cancelled_caught:
-                answer = await self._last_answer(is_query=left_s == 0)
+                answer = await self._withdraw_after_timeout(is_query=left_s == 0)
         except BaseException:
             call.withdraw()
             requests.cancel(self)
@@ -99,7 +99,7 @@ class _Wait(Request):
         requests.remove(self)
         return None if answer is None else (answer[0], answer[1])
 
-    async def _last_answer(self, *, is_query: bool) -> Answer | None:
+    async def _withdraw_after_timeout(self, *, is_query: bool) -> Answer | None:
         """Withdraw the request after a timeout. Return its result if it completed first.
 
         `is_query` means that the timeout was 0: the command is still sent, to test the condition

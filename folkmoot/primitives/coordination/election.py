@@ -507,7 +507,7 @@ class Election(Proxy, Watchable, Generic[V]):
                     return await call_with(function, term)
             except FolkmootError as error:
                 if term is not None:
-                    if not (term.is_over_by(error) and _is_of_the_loss(error.__cause__)):
+                    if not (term.is_over_by(error) and _is_caused_by_loss(error.__cause__)):
                         raise
                     if lease is not None and getattr(error, "cause", "") == EXPIRED:
                         await wait_until_renewed(self._client, lease)
@@ -767,13 +767,13 @@ class Election(Proxy, Watchable, Generic[V]):
         return await self._resource.command(operation, _number(candidate), timeout=timeout)
 
 
-def _is_of_the_loss(error: BaseException | None) -> bool:
+def _is_caused_by_loss(error: BaseException | None) -> bool:
     """Return whether the loss of leadership explains the error of a cancelled function.
 
     That is assumed if there is no error, or only FolkmootErrors other than UsageError.
     """
     if isinstance(error, BaseExceptionGroup):
-        return all(_is_of_the_loss(part) for part in error.exceptions)
+        return all(_is_caused_by_loss(part) for part in error.exceptions)
     return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))
 
 

@@ -156,7 +156,7 @@ class Registry(Mapped[Instance], Watchable):
         found: list[tuple[str, object]] = [
             item for item in items if item[0].rpartition("/")[0] == service
         ]
-        found.sort(key=lambda item: _age(item[0]))
+        found.sort(key=lambda item: _sort_key(item[0]))
         return found
 
     async def _with_owners(
@@ -324,7 +324,7 @@ def _prefix(service: object) -> str:
     return service + "/"
 
 
-def _age(name: str) -> tuple[int, ...]:
+def _sort_key(name: str) -> tuple[int, ...]:
     """Return an instance's sort key: the numbers in its name, starting with its owner's ID."""
     parts = name.rpartition("/")[2].split(".")
     return tuple(int(part) if part.isdecimal() else 0 for part in parts)

@@ -80,7 +80,7 @@ class _Reports(ExitStack):
         number = next(client.numbers)
         args = number, waits[-NAMED_MAX:], holds[-NAMED_MAX:]
         call = Undo(client.directory, Directory.blocked.__name__, args, None)
-        call.waiter = _Verdict(self._waiter)
+        call.waiter = _DetectionResult(self._waiter)
         call.issue()
         self.callback(client.directory.undo, Directory.unblocked, number)
 
@@ -114,7 +114,7 @@ class _Reports(ExitStack):
         return [resource.resource_id, number]
 
 
-class _Verdict(Waiter[None]):
+class _DetectionResult(Waiter[None]):
     """Receives the result of deadlock detection, and fails the waiting task on a deadlock."""
 
     __slots__ = ("_task",)

@@ -123,7 +123,7 @@ class LeaseState(Request):
         retry = None  # created on the first failure
         while self.ending is None:
             try:
-                call = _Question(self, operation, *args)
+                call = _LeaseCall(self, operation, *args)
                 self.client.issue(call)
                 await call.wait(left.seconds())
             except FolkmootError as error:
@@ -279,7 +279,7 @@ class _Timer:
         self._lease.wake()
 
 
-class _Question(Call[Any]):
+class _LeaseCall(Call[Any]):
     """A command about a lease, whose answer updates the lease before any task runs."""
 
     __slots__ = ("_lease", "_sent_at")
@@ -299,7 +299,7 @@ class _Question(Call[Any]):
         super().finished()
 
 
-class _Background(_Question):
+class _Background(_LeaseCall):
     """A renewal or inspection that no caller awaits. Overload does not shed it."""
 
     __slots__ = ()

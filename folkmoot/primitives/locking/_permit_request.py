@@ -29,7 +29,7 @@ class Reservation(NamedTuple):
     """The log time in ms of the grant, or None if the request was never queued."""
 
 
-class _Asking(Call[Any]):
+class _PermitCall(Call[Any]):
     __slots__ = ("on_answer",)
     is_plain = False
     on_answer: Callable[[], None] | None
@@ -57,7 +57,7 @@ class PermitRequest(Request):
     """Sends `enqueue` or `acquire`, and stays in the request table while a grant can arrive."""
 
     resource: ResourceHandle
-    call: _Asking
+    call: _PermitCall
 
     def __init__(
         self,
@@ -72,16 +72,16 @@ class PermitRequest(Request):
         self.reservation: Reservation | None = None
         self.decided: Waiter[None] = Waiter()
         """Completes when `reservation` is set, or when the request loses its place in the queue."""
-        self._is_left = False
+        self._is_abandoned = False
         self._queued_at: int | None = None
         if queues:
             self.key = next_request(client.numbers, client.requests.keys_of(resource))
             self._sent_at = loop_clock()()
             name = RateLimiterMachine.enqueue.__name__
-            self.call = _Asking(resource, name, (self.key, count, most_ms), None)
+            self.call = _PermitCall(resource, name, (self.key, count, most_ms), None)
         else:
             name = RateLimiterMachine.acquire.__name__
-            self.call = _Asking(resource, name, (count, most_ms), None)
+            self.call = _PermitCall(resource, name, (count, most_ms), None)
         self.call.on_answer = self._answered
         client.issue(self.call)
         if queues:
@@ -103,7 +103,7 @@ class PermitRequest(Request):
 
     def leave(self, *, is_usable: bool = True) -> None:
         """Give up the request, and any permits that it has received or will receive."""
-        self._is_left = True
+        self._is_abandoned = True
         reservation, self.reservation = self.reservation, None
         if reservation is not None:
             (self._pass_on if is_usable else self._refund)(reservation)
@@ -153,7 +153,7 @@ class PermitRequest(Request):
             self._receive(Reservation(*self.call.value))
 
     def _receive(self, reservation: Reservation) -> None:
-        if self._is_left or self.decided.done:
+        if self._is_abandoned or self.decided.done:
             self._pass_on(reservation)
         else:
             self.reservation = reservation
@@ -164,7 +164,12 @@ class PermitRequest(Request):
 
         Return whether it took them, in which case it also leaves the queue.
         """
-        if self._is_left or self.decided.done or self._queued_at is None or count != self._count:
+        if (
+            self._is_abandoned
+            or self.decided.done
+            or self._queued_at is None
+            or count != self._count
+        ):
             return False
         self._receive(reservation)
         self.undo()
