@@ -118,7 +118,10 @@ class _Wait(Request):
             if await withdrawal.wait():
                 return None
         if scope.cancelled_caught:
-            raise OutcomeUnknown(f"{self._title}: the cluster has not said whether this counted")
+            raise OutcomeUnknown(
+                f"{self._title}: the wait timed out, and the cluster did not confirm its "
+                "withdrawal, so it may have completed"
+            )
         answer: Answer | None = await call.wait()
         return await self._result.wait() if not answer and self._result.done else answer
 

@@ -189,7 +189,7 @@ class Grant:
         Guard(self._claim, body.cancel)
 
     def _already_guarding(self) -> UsageError:
-        return UsageError(f"{self._claim.title}: this grant guards a body already")
+        return UsageError(f"{self._claim.title}: this grant already guards a block; enter it once")
 
     async def body_ended(self, error: BaseException | None) -> None:
         """Release the grant after its block has exited, with `error` or normally.
