@@ -1,6 +1,6 @@
-"""The durable cursors of a topic, and how far the slowest of them is.
+"""The durable cursors of a topic, with a heap for finding the one that is furthest behind.
 
-Pure: no I/O, no clock, no randomness. Driven by the topic's machine, which says who may move one.
+Pure: no I/O, no clock, no randomness. `TopicMachine` decides which session may advance a cursor.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from folkmoot.primitives.base.grant_queue import GrantQueue
 
 @lazy_attrs.define(eq=False)
 class Cursor:
-    """A durable position: everything up to `acknowledged` has been dealt with."""
+    """A durable read position in a topic, with the claims of its active and standby consumers."""
 
     acknowledged: int
-    """A revision; it never falls."""
+    """The revision up to which all messages are acknowledged. It never decreases."""
     grants: GrantQueue
     number: int = 0
-    """Its place in the order of creation, from 1; given by `Cursors.add`."""
+    """The cursor's position in creation order, starting at 1. `Cursors.add` assigns it."""
     is_deleted: bool = False
 
 
 class Cursors:
     """Cursors by name, in order of creation.
 
-    - Each has an entry in the heap: (a position that it has reached or passed, number, cursor). So
-      an acknowledgement touches no heap; its entry is brought up to date when it comes to the top,
-      once per acknowledgement at most.
-    - At most half of the heap are entries of cursors that were deleted.
-    - The heap follows from the cursors: it is no state, and servers may differ in it.
+    - Each cursor has a heap entry `(position, number, cursor)`, whose position is at most the
+      cursor's acknowledged revision. An acknowledgement does not touch the heap. Instead, `lowest`
+      updates a stale entry when it reaches the top, which happens at most once per acknowledgement.
+    - At most half of the heap's entries belong to deleted cursors.
+    - The heap is derived from the cursors. It is not replicated, and may differ between servers.
     """
 
     __slots__ = ("_by_name", "_heap", "_numbered")
@@ -54,7 +54,7 @@ class Cursors:
         return self._by_name.get(name)
 
     def add(self, name: str, cursor: Cursor) -> None:
-        """Take a new cursor, whose name is free."""
+        """Add a cursor and assign its number. The name must not be in use."""
         assert name not in self._by_name, f"there is a cursor {name!r} already"
         self._by_name[name] = cursor
         self._numbered += 1
@@ -62,7 +62,7 @@ class Cursors:
         heappush(self._heap, (cursor.acknowledged, cursor.number, cursor))
 
     def delete(self, name: str) -> Cursor | None:
-        """Forget a cursor and return it; None where there is none."""
+        """Remove the named cursor and return it, or return None if it does not exist."""
         cursor = self._by_name.pop(name, None)
         if cursor is not None:
             cursor.is_deleted = True
@@ -72,7 +72,7 @@ class Cursors:
         return cursor
 
     def lowest(self) -> int | None:
-        """Return what all cursors have acknowledged; None where there is none."""
+        """Return the lowest acknowledged revision of any cursor, or None if there are none."""
         heap = self._heap
         while heap:
             position, number, cursor = heap[0]

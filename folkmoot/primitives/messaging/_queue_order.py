@@ -1,7 +1,10 @@
-"""The order of a queue's items: by priority and age, and one at a time of those with the same key.
+"""The delivery order of a queue's items: highest priority first, then oldest first.
 
-Pure: no I/O, no clock, no randomness. It lives inside the queue's machine, which says when an item
-is free.
+Pure: no I/O, no clock, no randomness.
+
+An item is free if it is not delayed, running or dead-lettered; `QueueMachine` reports each change.
+Items with the same key form a linked list, or chain, from oldest to youngest. A free item is ready
+for delivery if it has no key or is the first in its chain.
 """
 
 from __future__ import annotations
@@ -18,44 +21,42 @@ Rank = tuple[int, int, int]
 
 @lazy_attrs.define(eq=False)
 class Item:
-    """One item. Its id is the index of the entry that put it."""
+    """One job in a queue. Its ID is the log index of the `put` command that added it."""
 
     id: int
     entry: int
-    """The index of the entry that its value is owed to."""
+    """The index of the log entry that owns the item's value, which compaction must retain."""
     value: bytes
     priority: int
     key: str
     order: int
-    """Its place among equals: the id, or the index of the entry that let it begin anew."""
+    """The sort position within a priority or key: the item's ID, or the index of its last
+    `retry`.
+    """
     tries: int = 0
-    """How often it was delivered."""
+    """The number of deliveries that count as attempts."""
     returned: int = 0
-    """The index of the entry that gave it back last, if any."""
+    """The index of the log entry that last requeued the item after a failure or `retry`, or 0."""
     is_delayed: bool = False
     is_free: bool = False
-    """Whether it is neither delayed, nor delivered, nor dead."""
+    """Whether the item awaits delivery: it is not delayed, running or dead-lettered."""
     older: Item | None = None
     younger: Item | None = None
-    """Those next to it with the same key."""
+    """`older` and `younger` link the items that have the same key."""
     due: int = 0
-    """The log time from which it is ready: that of its last put or failure, plus the delay."""
+    """The log time of the item's `put`, or of the entry in `returned`, plus that command's
+    delay.
+    """
     tries_at_return: int = 0
-    """The value of `tries` at its last put or failure. Only queries use it."""
+    """The value of `tries` at the last put, failure or retry. Only queries use this field."""
 
     def rank(self) -> Rank:
-        """Return its place among those that are ready, the least first."""
+        """Return the item's sort key. The ready item with the lowest key is delivered first."""
         return -self.priority, self.order, self.id
 
 
 class QueueOrder:
-    """Which items are ready, and in which order.
-
-    - `_ready` has the ranks of those that are free, and the first with their key.
-    - `_oldest` and `_youngest` are the ends of the chain of each key.
-    - `_by_age` has the due time and ID of each free item. `_behind` has the length of each chain
-      less one, unless that is 0.
-    """
+    """Tracks which items are ready for delivery, and in which order."""
 
     def __init__(self) -> None:
         self._ready: SortedKeys[Rank] = SortedKeys()
@@ -71,7 +72,7 @@ class QueueOrder:
             dispose(_unlinking(self._oldest))
 
     def shard(self) -> None:
-        """Prepare for many more keys."""
+        """Split the per-key tables into shards, so that resizing one cannot stall the server."""
         self._oldest, self._youngest = sharded(self._oldest), sharded(self._youngest)
         self._behind = sharded(self._behind)
 
@@ -86,27 +87,27 @@ class QueueOrder:
         return None if first is None else first[1]
 
     def waits_for_delay(self, item: Item) -> bool:
-        """Return whether the first item with its key is delayed."""
+        """Return whether the item has a key, and the oldest item with that key is delayed."""
         return bool(item.key) and self._oldest[item.key].is_delayed
 
     def behind(self, item: Item) -> int:
-        """Return how many items wait for this one, if it is the first with its key."""
+        """Return the number of later items with this item's key, or 0 if it is not the oldest."""
         return 0 if item.older is not None else self._behind.get(item.key, 0)
 
     def first(self) -> int | None:
-        """Return the id of the item that is next; None: none is ready."""
+        """Return the ID of the next item to deliver, or None if no item is ready."""
         first = self._ready.first()
         return None if first is None else first[2]
 
     def ready(self) -> Iterator[int]:
-        """Go through the ids of those that are ready, in order; nothing may change meanwhile."""
+        """Yield the ready items' IDs in delivery order. The queue must not change meanwhile."""
         first = self._ready.first()
         if first is not None:
             for rank in self._ready.walk(first):
                 yield rank[2]
 
     def free(self, item: Item) -> None:
-        """Let an item be free, and ready if it is the first with its key."""
+        """Mark an item as awaiting delivery. It becomes ready unless an older item has its key."""
         item.is_free = True
         self._by_age.add((item.due, item.id))
         if self._is_first(item):
@@ -114,7 +115,7 @@ class QueueOrder:
             self.ready_count += 1
 
     def take(self, item: Item) -> None:
-        """Let an item that was free not be so any more. It keeps its place in front of its key."""
+        """Undo `free`. The item still blocks later items with its key until `leave` is called."""
         if self._is_first(item):
             self._ready.remove(item.rank())
             self.ready_count -= 1
@@ -122,14 +123,15 @@ class QueueOrder:
         item.is_free = False
 
     def enter(self, item: Item) -> None:
-        """Put an item into its place among those with its key. It is not free yet."""
+        """Link an item into the list for its key, if it has one. Call this before `free`."""
         key = item.key
         if not key:
             return
         older, younger = self._youngest.get(key), None
         if older is not None:
             self._behind[key] = self._behind.get(key, 0) + 1
-        while older is not None and older.order > item.order:  # only in a restore
+        # Items arrive out of order only while a snapshot is being restored.
+        while older is not None and older.order > item.order:
             older, younger = older.older, older
         item.older, item.younger = older, younger
         if younger is None:
@@ -145,8 +147,10 @@ class QueueOrder:
             older.younger = item
 
     def leave(self, item: Item) -> None:
-        """Let the next item with the same key be ready, if this one, which is not free, was the
-        first.
+        """Unlink an item, which must not be free, from the list for its key.
+
+        If the item was the oldest in the list and its successor is free, the successor becomes
+        ready.
         """
         key, older, younger = item.key, item.older, item.younger
         if not key:
@@ -171,12 +175,15 @@ class QueueOrder:
             del self._youngest[key]
 
     def _is_first(self, item: Item) -> bool:
-        """Say whether no older item with the same key is in its way."""
+        """Return whether the item has no key, or is the oldest item with its key."""
         return not item.key or self._oldest[item.key] is item
 
 
 def _unlinking(oldest: Mapping[str, Item]) -> Iterator[None]:
-    """Take the chains of a deleted queue apart. A server may never collect these cycles."""
+    """Unlink the items of a deleted queue, one per step.
+
+    The links form reference cycles, which a server's garbage collector may never visit.
+    """
     for _, item in unordered_items(oldest):
         while (younger := item.younger) is not None:
             item.younger = younger.older = None

@@ -55,7 +55,7 @@ class JobLoop(Generic[V]):
     def __init__(self, queue: JobSource[V], retry: Retry) -> None:
         self.queue, self.client, self.retry = queue, queue._resource.client, retry
         self._acknowledged: Claim | None = None
-        """The previous job, until the answer to its acknowledgement has been read."""
+        """The claim on the previous job, kept until its acknowledgement's response is read."""
         self.seat = Seat(queue._resource, self)
 
     def continues(self) -> bool:
@@ -65,16 +65,20 @@ class JobLoop(Generic[V]):
     async def take(self) -> Task[V] | None:
         """Wait for the next job. Returning None ends the loop.
 
-        A loop that has its process to itself can call `obtain` instead of using its seat.
+        By default, `Seat` coordinates the wait with the other job loops of the process. If there
+        are no others, an override can call `obtain` directly.
         """
         return await self.seat.next_job()
 
     async def perform(self, task: Task[V]) -> None:
-        """Do the job, inside its block."""
+        """Run the job. The loop calls this inside `async with task`."""
         raise NotImplementedError
 
     async def recover(self, task: Task[V] | None, error: Exception) -> None:
-        """Handle the error of a job or, without one, of the wait. Raising ends the loop."""
+        """Handle an error from a job, or from waiting for a job if `task` is None.
+
+        Raising an exception ends the loop.
+        """
         raise NotImplementedError
 
     async def run(self) -> None:
@@ -102,7 +106,7 @@ class JobLoop(Generic[V]):
             self.seat.leave()
 
     async def obtain(self, timeout_s: float | None) -> Task[V]:
-        """Like `Queue.obtain()`, but also raises TaskLost if the previous job was not accepted."""
+        """Wait for a job. Raises TaskLost if the previous job's acknowledgement was rejected."""
         if self._acknowledged is None:
             return await self.queue.obtain(timeout=timeout_s)
         await checkpoint_if_cancelled()
@@ -122,7 +126,8 @@ class JobLoop(Generic[V]):
 
     async def _conclude(self, task: Task[V]) -> None:
         claim = claim_of(task)
-        if claim.ending is None and not claim.is_granted:  # the function has settled the job
+        # The job's function has already acknowledged, failed or put back the job.
+        if claim.ending is None and not claim.is_granted:
             self.retry.succeeded()
         elif claim.is_held and self.client.leaving is None:
             if (problem := task._decoding_error) is not None:
@@ -134,7 +139,7 @@ class JobLoop(Generic[V]):
 
 
 class _NextJob(Acquisition):
-    """A wait for a job that, once its request is issued, first reads an earlier answer."""
+    """Requests the next job, and checks the previous job's acknowledgement before waiting."""
 
     __slots__ = ("_confirm",)
 
@@ -146,7 +151,9 @@ class _NextJob(Acquisition):
 
     async def finish(self, resend: Send | None = None) -> None:
         await self._confirm()
-        await checkpoint_if_cancelled()  # both answers may have arrived behind the shield
+        # `_confirm` is shielded from cancellation, and the next job may have arrived during it. In
+        # that case `finish` would not wait, and so would not notice a cancellation.
+        await checkpoint_if_cancelled()
         await super().finish(resend)
 
 
@@ -185,7 +192,8 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
     def __init__(self, pool: Pool, function: Function) -> None:
         Slot.__init__(self, pool, function)
         JobLoop.__init__(self, pool.proxy, pool.retry)
-        if pool.limits.ttl_s < math.inf:  # the pool ends or abandons each job
+        # With a `ttl`, the pool stops or abandons a slow job, so the seat needs no time limit.
+        if pool.limits.ttl_s < math.inf:
             self.seat.patience_s = math.inf
 
     async def run(self) -> None:

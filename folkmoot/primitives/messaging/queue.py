@@ -1,8 +1,16 @@
 """A work queue, which delivers each job until a worker acknowledges it.
 
-A job has one worker at a time, under a grant with a fencing token (`task.py`). It
-is delivered again if that worker fails or its session ends. `queue_machine.py` is the replicated
-half, `job_loop.py` runs one job after another, and `worker_pool.py` runs several such loops.
+Guarantees:
+
+* Delivery is at least once. A job is delivered again if its worker fails it or loses its session.
+  After its last allowed attempt, the job becomes a dead letter instead.
+* One worker holds a job at a time, under a grant with a fencing token (`task.py`). A worker that
+  has lost the grant cannot acknowledge the job.
+* Ready jobs are delivered highest priority first, then oldest first. Jobs with the same key are
+  delivered one at a time, in order, whatever their priorities.
+
+`queue_machine.py` has the state machine, `job_loop.py` runs one job after another, and
+`worker_pool.py` runs several such loops.
 """
 
 from __future__ import annotations
@@ -185,7 +193,7 @@ class Queue(QueueOperator[V], Generic[V]):
     def configuration(
         size: int | None = None, attempts: int | None = None, dead_letters: int | None = None
     ) -> dict[str, int]:
-        """Validate the settings that are given, and return them by the machine's names."""
+        """Validate the settings that are not None, and return them as a machine configuration."""
         config = {"size": size, "attempts": attempts, "dead_letters": dead_letters}
         found = {
             name: integer(value, name) if name == "dead_letters" else integer(value, name, 0)
@@ -335,7 +343,8 @@ class Queue(QueueOperator[V], Generic[V]):
             self._client, lease, is_exclusive=False, request_key=request_key, keep_place=keep_place
         )
         resource, send, left = self._resource, self._send_take, Deadline(timeout)
-        # The machine has no timeouts, so there is no decision of the log to wait for.
+        # The queue's machine never times out a waiter. So when the client's timeout expires, it
+        # needs no grace period in which to hear the cluster's decision.
         claim = await obtain_claim(resource, self._words, request, send, timeout, grace_s=0.0)
         return await self._task_of(claim, left)
 
@@ -376,14 +385,21 @@ class Queue(QueueOperator[V], Generic[V]):
         return await self._got(task)
 
     async def _got(self, task: Task[V]) -> V:
-        """Acknowledge without waiting: cancelled then, the task would lose a job that is gone."""
+        """Acknowledge a job for `get()` and return its value, or put it back if exiting.
+
+        The acknowledgement is not awaited. A caller that was cancelled during that wait would never
+        receive the value, although the job had been removed from the queue.
+        """
         if self._client.is_ending:
             await task.put_back()
             raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
-        if task.held:  # a hand-over ends it in the step in which it begins
+        # A session hand-over cannot begin between this check and the release, and `held` is false
+        # as soon as one has begun.
+        if task.held:
             claim_of(task).release_nowait()
         else:
-            await task.release()  # which raises that it is lost, or waits for a hand-over to say so
+            # This raises the error for the lost job, after waiting for any hand-over in progress.
+            await task.release()
         return task.value
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:

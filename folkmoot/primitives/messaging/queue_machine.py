@@ -3,6 +3,9 @@
 Pure: no I/O, no clock, no randomness. `queue.py` is the client side. The code and the replicated
 messages call a job an item.
 
+The state consists of the jobs, their delivery order (`_queue_order.py`), the deliveries in
+progress, the waiting `take` requests and the settings. `QueueMachine` lists the invariants.
+
 A job is delivered to one session at a time, under a fencing token, and removed when it is
 acknowledged. It is delivered again after a failure or the end of that session, and becomes a dead
 letter after `attempts` deliveries. A delivery does not count if its session was already overdue and
@@ -10,23 +13,27 @@ then ends, because workers that die together would each get the job in turn. Of 
 key, only the oldest can be delivered.
 
     commands   put(value, priority, delay_ms, key) -> id
-               take(request, waits) -> DELIVERY, or one with token 0 where there is none
+               take(request, waits) -> delivery, whose token is 0 if no job was delivered
                ack(token)    nack(token, delay_ms, is_hopeless, reason)      withdraw(request)
                retry(id) -> bool     discard(id or nil) -> count     discard_dead(id) -> count
                limit(size, attempts)    revoke(id, fate, reason, delay_ms, token) -> bool
-    queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
+    queries    describe()    value(token)    next(count) -> [[id, value, attempts, ""], ...]
                dead(after, limit) -> [[id, value, attempts, reason], ...]
                delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
                status() and running(after, limit): see `queue_reports.py`
                folkmoot_losses(id) -> `Losses`
-    events     to who waited, as `base/grant_queue.py` has it: grant [request, token, DELIVERY]
-               DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
-               then asked for by value(token): many of them at once would end the session
+    events     grant [request, token, delivery], to a waiter that receives a job
+               an ejection, when a job is revoked or a claim is dropped (`base/grant_queue.py`)
 
-The entry that put a job owns it as ordinal 0, and its delay as ordinal 1 (see `Context.retain`).
-The entry that last returned it owns its attempts, its position and any new delay. It does not own
-the value, or a few bytes of log would make compaction copy that again. The remainder has everything
-later: the job's worker, further deliveries, and whether it is dead.
+A delivery is `[token, id, attempt, value]`. An event has nil for the value if the value is large or
+the session holds many jobs, because too large a backlog of events would end the session. The client
+then fetches the value with the `value` query.
+
+For compaction, the log entry that put a job owns the job as ordinal 0, and its delay as ordinal 1
+(see `Context.retain`). The entry that last requeued the job owns its attempt count, its position
+and any new delay. That entry does not own the value, because a few bytes of log would then make
+compaction copy the value again. `remainder` stores all later changes: the job's worker, further
+deliveries, and whether the job is dead.
 """
 
 from __future__ import annotations
@@ -85,28 +92,31 @@ ATTEMPTS_DEFAULT = 10
 DEAD_MAX = 10_000
 """The default of the `dead_letters` setting."""
 DEAD_SETTING_MAX = 100_000
-"""Its limit, because each compaction copies the reasons of all dead letters."""
+"""The highest `dead_letters` setting. Each compaction copies the reasons of all dead letters."""
 OPERATOR_LEVEL = 6
-"""The feature level that brings version 3."""
+"""The feature level that enables version 3 of the queue's machine, and the `revoke` command."""
 FATES = ("fail", "requeue", "bury")
 """What `revoke` can do with a job."""
 BLOCKERS_LISTED_MAX = 10
 DELIVERED_MAX = 10_000
-"""Items that are worked on at once."""
+"""Maximum number of jobs that one queue can have in progress at once."""
 PRIORITY_MAX = 1 << 31
 PAGE_BYTES_MAX = 256 << 10
 Priority = Annotated[int, Between(-PRIORITY_MAX, PRIORITY_MAX)]
 NEXT_MAX = 1000
-"""So many of those that come next are told."""
+"""Maximum number of jobs that one `next` or `delayed` query returns."""
 Reason = Annotated[str, Size(256)]
 Items = Annotated[int, Between(1, SIZE_MAX)]
 Attempts = Annotated[int, Between(0, 1 << 30)]
 Told = tuple[int, bytes, int, str]
-"""An item for operators: id, value, attempts, and why it is dead."""
+"""A job in a listing: ID, value, attempts, and the reason if it is a dead letter."""
 INLINE_BYTES_MAX = 2048
-"""A longer value does not come with the event."""
+"""The largest value that a grant event includes. The client fetches larger ones with a query."""
 INLINE_COUNT_MAX = 256
-"""Nor does any to a session that works on more: events that it cannot keep would end it."""
+"""Grant events omit the value if their session holds more jobs than this.
+
+Otherwise the session could exceed its limit on unacknowledged events, which would end it.
+"""
 Delivery = tuple[int, int, int, bytes]
 NOTHING: Delivery = (0, 0, 0, b"")
 
@@ -115,14 +125,14 @@ class QueueState(TypedDict):
     """The answer of a queue's `describe`."""
 
     ready: int
-    """Also those that wait for an older one with the same key."""
+    """Number of jobs awaiting delivery, including those blocked by an older job with their key."""
     delayed: int
     delivered: int
     dead: int
     waiting: int
-    """How many wait for an item."""
+    """Number of `take` requests that are waiting for a job."""
     delivered_to: list[tuple[int, str, int]]
-    """Of the first: session, client's name, item."""
+    """The session ID, client name and job ID of the 1,000 oldest deliveries in progress."""
     size_max: int
     attempts_max: int
 
@@ -150,7 +160,10 @@ def _older_configure(machine: QueueMachine, changes: Changes) -> tuple[str, list
 
 
 def _older_revoke(machine: QueueMachine, job: int, *rest: Any) -> tuple[str, list[Any]] | None:
-    """Replace a revocation that finds no job with a command that does nothing and returns 0."""
+    """Return a substitute for `revoke` below its feature level, or None if the job is running.
+
+    The substitute does nothing and returns 0, so a revocation without effect needs no upgrade.
+    """
     return None if machine.token_of(job, *rest[3:]) else ("discard_dead", [0])
 
 
@@ -164,12 +177,7 @@ _DEAD_LETTERS = LevelRule(OPERATOR_LEVEL, "the dead_letters setting", is_used_by
 
 
 class QueueMachine(ConfigurableMachine):
-    """Items by their ids, and what has become of each.
-
-    - Nobody waits while an item is ready, unless DELIVERED_MAX are worked on.
-    - `_delivered` has (session, request, item) by token; `_takers` has the token by session and
-      request.
-    """
+    """The replicated state of one queue."""
 
     type_name = "queue"
     type_version = 3
@@ -186,7 +194,9 @@ class QueueMachine(ConfigurableMachine):
     folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {"dead_letters": _DEAD_LETTERS}
 
     def __init_subclass__(cls) -> None:
-        # A custom machine's version rises by itself, so inheriting 3 would end the rollback.
+        # A subclass that declares no version stays at 2. The cluster activates new versions of
+        # custom machines automatically, so inheriting 3 would prevent a rollback to an older
+        # release.
         if next(one for one in cls.__mro__ if "type_version" in vars(one)) is QueueMachine:
             cls.type_version = 2
         super().__init_subclass__()
@@ -206,24 +216,30 @@ class QueueMachine(ConfigurableMachine):
         self._due: SortedKeys[tuple[int, int]] = SortedKeys()
         """The due time and ID of each delayed item."""
         self._tried: dict[int, int] = {}
-        """How often an item was delivered, where that is not what its entry says."""
+        """Attempt counts by job ID, for jobs delivered since they were last put or requeued."""
         self._dead: dict[int, str] = {}
-        """Why they are, by id, in the order in which they died."""
+        """The failure reason of each dead letter, by job ID, oldest dead letter first."""
         self._dropped = 0
         self._dropped_unstored = 0
-        """Drops below version 3. They are not replicated state, so only queries may use them."""
+        """Number of dead letters that were deleted to stay within the limit before version 3.
+
+        This count is not replicated, so only queries may use it.
+        """
         self._started: dict[int, int] = {}
         """The log time of each delivery since version 3, by token."""
         self._delivered: dict[int, tuple[int, int, int]] = {}
         self._takers: dict[int, dict[int, int]] = {}
         self._unheard: set[int] = set()
-        """Tokens of the deliveries to sessions that were overdue."""
+        """Tokens of deliveries to sessions whose keep-alive was overdue.
+
+        If such a session ends, its delivery does not count as an attempt.
+        """
         self._tokens = Tokens()
         self._waits: WaitList[bool] = WaitList()
         self._absent: set[int] = set()
-        """In a restore: items that are delivered."""
+        """IDs of the jobs that were running in the restored snapshot. Used by `restore_item`."""
         self._left_out = 0
-        """In a draft: how many items take room beside those that it has."""
+        """In a copy made by `draft`, the number of omitted jobs that count towards the size."""
 
     @command
     @needs("publish")
@@ -235,7 +251,7 @@ class QueueMachine(ConfigurableMachine):
         delay_ms: Milliseconds = 0,
         key: Key = "",
     ) -> int:
-        """Put an item at the end of those with its priority. Returns its id."""
+        """Add a job after all others with the same priority, and return its ID."""
         self._check_room()
         context.accept()
         index = context.index
@@ -247,10 +263,15 @@ class QueueMachine(ConfigurableMachine):
         return index
 
     @command
-    @frees  # or the backlog that fills a disk could not be worked off; takers are bounded
+    # This is allowed on a full disk, because a backlog that fills the disk could otherwise never be
+    # consumed. The numbers of deliveries and waiters are bounded.
+    @frees
     @needs("consume")
     def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
-        """Take the next item, or wait for one: then NOTHING is returned, and "grant" follows."""
+        """Deliver the next ready job, or return NOTHING if there is none.
+
+        In that case, if `waits` is true, the request is queued and later gets a "grant" event.
+        """
         if context.folkmoot_attempt is not None and (
             repeated := self._repeat(context, request, waits=waits)
         ):
@@ -261,7 +282,7 @@ class QueueMachine(ConfigurableMachine):
         if request in self._takers.get(context.session, ()):
             raise BadCommand(f"request {request} of session {context.session} has an item already")
         if not context.lives(context.session, request):
-            return NOTHING  # another of several was fulfilled before
+            return NOTHING  # another alternative of the same `wait_any` has already won
         first = self._order.first()
         if first is not None:
             context.accept()
@@ -277,7 +298,7 @@ class QueueMachine(ConfigurableMachine):
     @frees
     @needs("consume")
     def ack(self, context: Context, token: int) -> None:
-        """The item is done, and goes."""
+        """Acknowledge the job that the caller holds under `token`, and delete it."""
         self._drop(context, self._returned(context, token))
         self._serve(context)
 
@@ -292,7 +313,11 @@ class QueueMachine(ConfigurableMachine):
         is_hopeless: bool = False,
         reason: Reason = "",
     ) -> None:
-        """The item is to be delivered again, in its old place, after a delay; or it is dead."""
+        """Fail the job that the caller holds under `token`.
+
+        The job becomes a dead letter if it is hopeless or has no attempts left. Otherwise it keeps
+        its position, and can be delivered again after `delay_ms`.
+        """
         item = self._returned(context, token)
         self._fail(context, item, delay_ms, is_hopeless, reason)
 
@@ -336,7 +361,11 @@ class QueueMachine(ConfigurableMachine):
     @frees
     @needs("consume")
     def withdraw(self, context: Context, request: int) -> bool:
-        """Take back a `take`: it waits no longer, or what it got is as if never taken."""
+        """Cancel a `take` request, and return whether anything changed.
+
+        A waiting request is removed. If the request has received a job, the job is put back without
+        using an attempt, unless this command cancels just one call made for a lease.
+        """
         session = context.session
         if (session, request) in self._waits.all:
             context.accept()
@@ -345,14 +374,15 @@ class QueueMachine(ConfigurableMachine):
                 tell_lease_of_release(context, session, request, 0)
             return True
         token = self._takers.get(session, {}).get(request)
-        if token is None or context.folkmoot_attempt:  # another call may rely on the delivery
+        # Calls for a lease can share one request, so another call may rely on the delivery.
+        if token is None or context.folkmoot_attempt:
             return False
         self._put_back(context, self._returned(context, token))
         return True
 
     @command
     def retry(self, context: Context, item: int) -> bool:
-        """Put a dead item at the end, as if it were new; say whether there was one."""
+        """Requeue a dead letter at the back, with its attempts reset. Return whether it existed."""
         if item not in self._dead:
             return False
         self._check_room()
@@ -369,7 +399,10 @@ class QueueMachine(ConfigurableMachine):
     @command
     @frees
     def discard(self, context: Context, item: int | None = None) -> int:
-        """Forget an item that nobody works on, or all that are dead. Returns how many."""
+        """Delete a job that is not running, or all dead letters if `item` is None.
+
+        Returns the number of jobs deleted.
+        """
         found = list(self._dead) if item is None else [item] if self._is_idle(item) else []
         if found:
             context.accept()
@@ -387,13 +420,13 @@ class QueueMachine(ConfigurableMachine):
     @command
     @frees
     def discard_dead(self, context: Context, item: int) -> int:
-        """Forget an item only if it is dead: somebody may have retried it. Returns how many."""
+        """Delete a job only if it is still a dead letter. Return the number deleted, 0 or 1."""
         return self.discard(context, item) if item in self._dead else 0
 
     @command
     @operates
     def limit(self, context: Context, size: Items | None, attempts: Attempts | None) -> None:
-        """Change how many items there may be, or how often each is tried, for what comes now."""
+        """Set the size and attempt limits for future puts and failures. None keeps a limit."""
         context.accept()
         self._size = self._size if size is None else size
         self._attempts = self._attempts if attempts is None else attempts
@@ -410,7 +443,7 @@ class QueueMachine(ConfigurableMachine):
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:
-        """Change settings. This override only adds the level rule."""
+        """Change settings. This override only declares the feature level for `dead_letters`."""
         return super().folkmoot_configure(context, changes)
 
     def figures(self, now_ms: int) -> QueueFigures:
@@ -470,7 +503,7 @@ class QueueMachine(ConfigurableMachine):
 
     @query
     def describe(self, context: QueryContext) -> QueueState:
-        """Return how many items there are of each kind, and who works on which."""
+        """Return the number of jobs in each state, the workers of running jobs, and the limits."""
         delivered = self._delivered.values()
         return {
             "ready": len(self._items) - len(self._dead) - len(delivered) - self._delayed,
@@ -488,14 +521,14 @@ class QueueMachine(ConfigurableMachine):
 
     @query
     def value(self, context: QueryContext, token: int) -> bytes | None:
-        """Return the value that is worked on under a token."""
+        """Return the value of the job that is running under `token`, or None if there is none."""
         found = self._delivered.get(token)
         return None if found is None else self._items[found[2]].value
 
     @query
     @needs("consume")
     def folkmoot_losses(self, context: QueryContext, job: int) -> Losses:
-        """Return how often in a row a job was lost with its worker."""
+        """Return how many consecutive attempts at a job ended with the loss of their session."""
         if (item := self._items.get(job)) is None or job in self._dead:
             return NO_LOSSES
         count = item.tries - item.tries_at_return - (not self._is_idle(job))
@@ -503,14 +536,14 @@ class QueueMachine(ConfigurableMachine):
 
     @query
     def dead(self, context: QueryContext, after: int, limit: int) -> list[Told]:
-        """Return dead items with ids above `after`, rising, as far as a page goes."""
+        """Return one page of the dead letters with IDs above `after`, in ID order."""
         return self._told((one for one in sorted(self._dead) if one > after), limit)
 
     @query
     def next(
         self, context: QueryContext, count: Annotated[int, Between(1, NEXT_MAX)]
     ) -> list[Told]:
-        """Return what is delivered next, in order, as far as a page goes."""
+        """Return up to `count` deliverable jobs in delivery order, limited to one page."""
         return self._told(self._order.ready(), count)
 
     @query
@@ -543,20 +576,21 @@ class QueueMachine(ConfigurableMachine):
         return self._dead_setting or DEAD_MAX
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Replace the queue's settings with `config`, which is already validated."""
         self._size, self._attempts = config["size"], config["attempts"]
         self._dead_setting = config.get("dead_letters")
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Set the limits for future puts and failures. Existing items stay."""
-        # A member of an earlier release admits any name, and rejects this one when it applies it.
+        # A server of an earlier release lets any setting into the log, and rejects `dead_letters`
+        # only when it applies the entry. Below version 3, this server must reject it too.
         is_early = not self._is_version_3(context) and "dead_letters" in changes
         config = self.folkmoot_validate(_before_version_3 if is_early else QueueMachine, changes)
         context.accept()
         self.folkmoot_load_config(config)
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """An item's delay is over."""
+        """End the delay of the job whose ID is `key`, and deliver ready jobs to any waiters."""
         item = self._items[int(key)]
         context.supersede(item.returned or item.entry, 1)
         self._end_delay(item)
@@ -564,15 +598,18 @@ class QueueMachine(ConfigurableMachine):
         self._serve(context)
 
     def count_claims(self) -> int:
-        """Return how many wait for an item."""
+        """Return the number of requests that are waiting for a job."""
         return len(self._waits)
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the items that a session works on, and its requests that wait."""
+        """Count a session's running jobs and waiting requests."""
         return {"items": len(self._takers.get(session, ())), "waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:
-        """What it worked on is delivered again, or dead."""
+        """Cancel the session's waits, and requeue its jobs or dead-letter those out of attempts.
+
+        A delivery that was made when the session was already overdue does not use an attempt.
+        """
         requests = self._waits.of_session(session)
         for request in requests:
             self._end_wait(context, session, request)
@@ -599,12 +636,12 @@ class QueueMachine(ConfigurableMachine):
             self._end_wait(context, session, request)
 
     def holds_grant(self, token: int) -> bool:
-        """Say whether an item is worked on under this token."""
+        """Return whether a job is running under this fencing token."""
         return token in self._delivered
 
     @property
     def stays_until(self) -> int:
-        """Up to the last fencing token."""
+        """The last fencing token issued. The queue is kept until the log index reaches it."""
         return self._tokens.last
 
     @property
@@ -614,16 +651,20 @@ class QueueMachine(ConfigurableMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What its items take, the dead ones too."""
+        """The size of all jobs, including dead letters, with a fixed overhead for each."""
         return self._size_bytes + ITEM_BYTES * len(self._items)
 
     @property
     def snapshot_bytes(self) -> int:
-        """Items; the rest is in its record, which each compaction reads."""
+        """The size of the jobs. Other state is in the resource's record, which compaction reads."""
         return self.stored_bytes
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the items that are acknowledged, and count the others."""
+        """Copy into `empty` just enough state for a dry run of a transaction's commands.
+
+        Jobs that the commands acknowledge are copied, and the others are only counted. Returns
+        whether that is sufficient, which it is if every command is `put` or `ack`.
+        """
         for name, args in commands:
             if name == "ack" and args[0] in self._delivered:
                 session, request, item = empty._delivered[args[0]] = self._delivered[args[0]]
@@ -634,7 +675,7 @@ class QueueMachine(ConfigurableMachine):
         return all(name in ("put", "ack") for name, _ in commands)
 
     def idle(self) -> bool:
-        """Return whether the queue has no items, no waiters and no limits set by `limit`."""
+        """Return whether the queue has no jobs, no waiters and no settings changed by a command."""
         if self.folkmoot_is_configured:
             return False
         has_changed = self._limits != (self._size, self._attempts)
@@ -643,12 +684,15 @@ class QueueMachine(ConfigurableMachine):
     # -- what survives a compaction ----------------------------------------------------------------
 
     def snapshot(self) -> Any:
-        """Return the items in order, and what has become of them."""
+        """Return the whole state: the jobs in ID order, followed by the result of `remainder`."""
         items = sorted(self._items.values(), key=attrgetter("id"))
         return [[_fields(item) for item in items], self.remainder()]
 
     def remainder(self) -> Any:
-        """Return what has become of the items, who waits, and the last token."""
+        """Return the state that no retained log entry owns.
+
+        It includes the last token, deliveries, attempt counts, dead letters, waiters and limits.
+        """
         state = [
             self._tokens.last,
             [[token, *found] for token, found in self._delivered.items()],
@@ -663,16 +707,15 @@ class QueueMachine(ConfigurableMachine):
         return self.folkmoot_wrap(state)
 
     def _stored(self, table: Mapping[int, object], ids: list[int]) -> object:
-        """Return a table as pairs, or as encoded columns above the default number of dead letters.
-
-        Encoding and validating that many pairs would pause the server for an election timeout.
+        """Return a table as `[id, value]` pairs, or as two encoded columns if the queue has more
+        than DEAD_MAX dead letters.
         """
         if len(self._dead) <= DEAD_MAX:
             return [[one, table[one]] for one in ids]
         return pack_checked([ids, [*map(table.__getitem__, ids)]])
 
     def restore_remainder(self, data: Any) -> None:
-        """Take what `remainder` gave."""
+        """Restore the state that `remainder` returned."""
         self._tokens.last, delivered, tried, dead, waits, limits, *unheard = self.folkmoot_unwrap(
             data
         )
@@ -694,7 +737,10 @@ class QueueMachine(ConfigurableMachine):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take back an item, or its last return; with its delay, if that is not over."""
+        """Restore a job from its `put` entry, or update it from the entry that last requeued it.
+
+        Ordinal 1 is present if the job's delay had not yet ended.
+        """
         if name == _RETURNED:
             number, order, tries, delay_ms = args
             item = self._items[number]
@@ -722,7 +768,7 @@ class QueueMachine(ConfigurableMachine):
     # -- steps -------------------------------------------------------------------------------------
 
     def _add(self, context: Context, item: Item, delay_ms: int) -> None:
-        """Let this entry own an item or its return, and offer it at once or later."""
+        """Retain the current entry for a new or requeued job, and offer the job after any delay."""
         item.due = context.time + delay_ms
         if delay_ms:
             context.retain(2)
@@ -754,7 +800,10 @@ class QueueMachine(ConfigurableMachine):
         self._serve(context)
 
     def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
-        """Let this entry own that an item was taken back, in the place of the one before."""
+        """Requeue a job, and record its position and attempts in the current log entry.
+
+        This supersedes the entry that requeued the job before, if there is one.
+        """
         if item.returned:
             context.supersede(item.returned)
         item.returned, item.tries_at_return = context.index, item.tries
@@ -794,7 +843,7 @@ class QueueMachine(ConfigurableMachine):
         self._tried[item.id] = item.tries
 
     def _serve(self, context: Context) -> None:
-        """Deliver what is ready to those who wait, in their order."""
+        """Deliver ready jobs to waiting requests, oldest request first."""
         while (
             self._waits
             and len(self._delivered) < DELIVERED_MAX
@@ -815,7 +864,7 @@ class QueueMachine(ConfigurableMachine):
             tell_of_grant(context, session, request, token, note)
 
     def _returned(self, context: Context, token: int) -> Item:
-        """Take an item back from the calling session. Raises NotHeld."""
+        """End the caller's delivery under `token` and return the job, or raise NotHeld."""
         if self._delivered.get(token, (0,))[0] != context.session:
             raise NotHeld(f"session {context.session} works on nothing under token {token}")
         context.accept()
@@ -856,20 +905,23 @@ class QueueMachine(ConfigurableMachine):
             raise LimitExceeded(f"the queue has {self._size} items, which is its size")
 
     def _is_version_3(self, context: Context) -> bool:
-        """The version of a subclass is its own, and says nothing about the queue's format."""
+        """Return whether this is the built-in queue at version 3 or later.
+
+        A custom subclass numbers its own versions, which say nothing about the queue's format.
+        """
         return context.version >= 3 and self.type_name == QueueMachine.type_name
 
     def _is_spent(self, item: Item) -> bool:
-        """Say whether it was delivered as often as may be."""
+        """Return whether the job has used all of its attempts."""
         return bool(self._attempts) and item.tries >= self._attempts
 
     def _is_idle(self, number: int) -> bool:
-        """Say whether there is such an item, and nobody works on it."""
+        """Return whether the job with this ID exists and is not running."""
         item = self._items.get(number)
         return item is not None and (item.is_free or item.is_delayed or number in self._dead)
 
     def _remove(self, context: Context, item: Item) -> None:
-        """Forget an item that nobody works on."""
+        """Delete a job that is ready, delayed or dead-lettered."""
         if item.is_delayed:
             self._end_delay(item)
             context.clear_deadline(str(item.id))
@@ -882,7 +934,7 @@ class QueueMachine(ConfigurableMachine):
             self._drop(context, item)
 
     def _drop(self, context: Context, item: Item) -> None:
-        """Forget an item that was taken back."""
+        """Delete a job that is no longer offered or running, and unblock the next with its key."""
         self._forget(context, item)
         self._order.leave(item)
 
@@ -896,11 +948,12 @@ class QueueMachine(ConfigurableMachine):
             context.supersede(item.returned)
 
     def _bury(self, context: Context, item: Item, reason: str, worker: int) -> None:
-        """Let an item that was taken back be dead."""
+        """Dead-letter a job whose delivery has ended, and unblock the next job with its key."""
         _note_failure(context, "dead-lettered", worker, item, reason)
         self._dead[item.id] = reason
         self._order.leave(item)
-        if len(self._dead) > self._dead_max:  # only one, so a lowered limit deletes no others
+        # Delete at most one dead letter, so that lowering the limit does not purge the excess.
+        if len(self._dead) > self._dead_max:
             self._drop_oldest_dead(context)
 
     def _drop_oldest_dead(self, context: Context) -> None:
@@ -933,8 +986,12 @@ _fields = attrgetter(
     "id", "entry", "returned", "value", "priority", "key", "order", "tries", "is_delayed"
 )
 _RETURNED = "returned"
-"""What `nack` and `retry` are kept as: the id, the order, the attempts so far, and the delay."""
+"""The name under which compaction keeps a command that requeued a job, such as `nack` or `retry`.
+
+Its arguments are the job's ID, its order, its attempts so far, and the delay.
+"""
 _DEFAULTS = (b"", 0, 0, "", 0, 0, 0)
-"""What `put` takes, and what backups from before 0.2.0 have behind it for an item that was given
-back: its order, its id, and how often it was delivered.
+"""Defaults for the arguments of a retained `put`: value, priority, delay, key, order, ID, attempts.
+
+The last three occur only in backups from before 0.2.0, for a job that had been requeued.
 """

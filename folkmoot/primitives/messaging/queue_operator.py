@@ -58,7 +58,9 @@ class QueueOperator(Proxy, Generic[V]):
                 )
             if not page:
                 break
-            last = last or newest  # a busy queue always has newer jobs
+            # Stop at the job that was newest on the first page, or a busy queue's list would never
+            # end.
+            last = last or newest
             for token, job, data, attempt, key, session, client, age_ms, blocks in page:
                 value, age = self._values.decode_among("", data), in_seconds(age_ms)
                 found.pop(job, None)  # it may have been delivered again since an earlier page

@@ -12,7 +12,9 @@ from folkmoot.core import lazy_attrs
 
 V = TypeVar("V")
 RunningRow = tuple[int, int, bytes, int, str, int, str, int | None, int]
-"""Token, job ID, value, attempt, key, session, client name, age in ms, and jobs behind it."""
+"""Token, job ID, value, attempt, key, session, client name, age in ms, and number of jobs
+blocked.
+"""
 BlockerRow = tuple[int, str, int, bool, int | None, int]
 """The fields of `BlockingJob`, with times in ms."""
 
@@ -131,7 +133,7 @@ def status_of(answer: Sequence[Any]) -> QueueStatus:
 
 
 def in_seconds(age_ms: int | None) -> float | None:
-    """Convert an age that may be unknown."""
+    """Convert an age from milliseconds to seconds. None, for an unknown age, stays None."""
     return None if age_ms is None else age_ms / 1000
 
 

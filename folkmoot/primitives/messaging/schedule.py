@@ -1,10 +1,14 @@
 """Schedule: a job that runs at certain times, each time in one of many processes.
 
-WHAT IT PROMISES. An occurrence fires at most once, whatever their clocks say: it is one entry of
-the log, with a fencing token. The job is guarded as under a lock. If its process dies it is not run
-again for that occurrence: what must be done puts an item into a queue, or asks what is left to do.
+Guarantees:
 
-The machine behind it is in `schedule_machine.py`, and `worker_pool.py` supervises its worker.
+* An occurrence fires at most once, even if the processes' clocks disagree, because its start is
+  recorded in the log before the job runs.
+* The job runs under a grant with a fencing token, and is guarded like the block of a lock.
+* If the job's process dies, that occurrence is not run again. For work that must complete, have the
+  job put an item into a queue, or look for work that earlier runs left unfinished.
+
+`schedule_machine.py` has the state machine, and `worker_pool.py` supervises a schedule's worker.
 """
 
 # ruff: noqa: SLF001 - the slot is a part of `Schedule`
@@ -55,16 +59,21 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 LOOK_S = 30.0
-"""So long it sleeps at a time: the clock may be set meanwhile."""
+"""The longest sleep between checks of the wall clock, which may be adjusted during a sleep."""
 RETRY_S = 1.0
 SOON_S = 0.05
-"""Where another process is about to begin, it asks again after this, and then ever later."""
+"""The first retry delay while it is unknown whether the schedule's holder is running its job.
+
+Later delays grow to RETRY_S.
+"""
 AHEAD_S = 60.0
-"""A clock that is so far ahead is wrong."""
+"""A clock error is logged if an occurrence has fired more than this far ahead of the local
+clock.
+"""
 
 
 class Occurrences(Protocol):
-    """Says when something is due, in seconds of UTC since 1970."""
+    """The times at which a schedule is due. All times are Unix timestamps."""
 
     def now(self) -> float:
         """Return the time."""
@@ -229,7 +238,7 @@ class Schedule(Held):
         await self._write(ScheduleMachine.forget, **options)
 
     def _slots(self, catch_up: bool, overlap: bool) -> NewSlot:
-        self._when()  # raises to the caller of `worker()`
+        self._when()  # fail in `worker()` itself if the schedule has no timing
         return partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
 
     async def _first_due(self, retry: Retry, *, catch_up: bool) -> float:
@@ -246,22 +255,27 @@ class Schedule(Held):
     async def _contend(
         self, due: float, fire: Callable[..., Awaitable[Firing]], retry: Retry, *, overlap: bool
     ) -> tuple[float, Firing]:
-        """Ask for each occurrence from `due` on. Return the first that is won, with its grant."""
+        """Compete for each occurrence from `due` on, until this process wins one.
+
+        Returns that occurrence's time and grant.
+        """
         when = self._when()
         while True:
             due = await self._wait_until_due(due)
             try:
                 firing = await fire(due, waits=overlap)
             except TaskTimeout:
-                pass  # the job before runs
+                pass  # another run holds the schedule, so this occurrence is skipped
             except ConditionFailed as error:
-                if error.data < round(due * 1000):  # it is not known yet whether a job runs
+                # `error.data` is the last occurrence that fired. If it precedes this one, the
+                # holder has not begun its job or may be dead, so ask again shortly.
+                if error.data < round(due * 1000):
                     await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
                     continue
                 self._warn_of_clock(error.data / 1000, when.now())
             except FolkmootError as error:
                 await retry.after(error)
-                continue  # if it has fired, that is so for all
+                continue  # retrying is safe: the machine rejects an occurrence that has fired
             else:
                 retry.succeeded()
                 return due, firing
@@ -272,7 +286,7 @@ class Schedule(Held):
         when = self._when()
         now = when.now()
         if overlap and when.last(now) > due:
-            return when.last(now)  # it came while the job ran
+            return when.last(now)  # this occurrence fell due while the previous job ran
         return when.after(max(due, now))
 
     async def _work(
@@ -315,10 +329,15 @@ class Schedule(Held):
         return f"the job of {self!r} due at {due:.0f}"
 
     def _skips_reported(self, firing: Firing, *, overlap: bool) -> Periodic:
-        """Return a block that warns, ever more seldom, once its job costs a later occurrence."""
+        """Return a context manager that warns if the job runs so long that occurrences are skipped.
+
+        The warning repeats at growing intervals.
+        """
         when, client, session = self._when(), self._client, self._client.session_id
         limit = when.after(when.after(firing.due) if overlap else firing.due)
-        offset = when.now() - client.now()  # `check` may run outside a task, where `when` cannot
+        # `check` may run outside a task, where `when.now()` is unavailable, so it derives the time
+        # from the client's clock.
+        offset = when.now() - client.now()
 
         def check() -> None:
             now = client.now() + offset
@@ -332,7 +351,7 @@ class Schedule(Held):
         return Periodic(client, min(max(limit - when.now(), 0) + SOON_S, RETRY_S), check)
 
     def _warn_of_clock(self, fired: float, now: float) -> None:
-        """Another has fired it: nothing to say, unless that was far ahead of its time."""
+        """Log an error if the last occurrence that fired is far ahead of the local clock."""
         if fired > now + AHEAD_S:
             text = (
                 "this clock is behind, or another was ahead. Correct that clock. If it was ahead, "
@@ -348,12 +367,15 @@ class Schedule(Held):
         return self._occurrences
 
     async def _wait_until_due(self, due: float) -> float:
-        """Wait for an occurrence; return the one that is due then: the clock may be set."""
+        """Sleep until an occurrence is due, and return its time.
+
+        The result differs from `due` if the clock was set back, or later occurrences have passed.
+        """
         when = self._when()
         while (now := when.now()) < due:
             due = min(due, when.after(now))
             await self._client.sleep(min(due - now, LOOK_S))
-        return max(due, when.last(now))  # of several that could not fire, only the last does
+        return max(due, when.last(now))  # of several missed occurrences, only the latest runs
 
     async def _fired(self) -> float:
         return (await Retry(self._client, NO_DEADLINE).run(self.describe)).fired
@@ -362,7 +384,10 @@ class Schedule(Held):
         return await self._begin(await self._request(due, waits=waits), due)
 
     async def _request(self, due: float, *, waits: bool) -> Claim:
-        """Obtain the schedule. Until `_begin`, a release leaves the occurrence to others."""
+        """Acquire the schedule's grant for an occurrence.
+
+        If the grant is released before `_begin`, another process can still run the occurrence.
+        """
         resource, claim = self._resource, self._new_claim()
         args = round(due * 1000), waits
         await Acquisition(claim, None if waits else 0).obtain(
@@ -377,7 +402,8 @@ class Schedule(Held):
         """Record the start of an occurrence, so that no other process runs it."""
         try:
             when = self._when()
-            due = max(due, when.last(when.now()))  # others may have come while it waited
+            # Later occurrences may have fallen due during the wait for the grant.
+            due = max(due, when.last(when.now()))
             await self._resource.undo(ScheduleMachine.begin, claim.token, round(due * 1000)).wait()
         except BaseException as error:
             claim.release_nowait()
@@ -392,8 +418,8 @@ class Schedule(Held):
 class ScheduleSlot(Slot[Firing]):
     """The loop of `Schedule.worker()`: the steps of `run()`, which a pool can stop.
 
-    An occurrence whose start is recorded can run nowhere else. A stop therefore does not interrupt
-    that command, and the job then runs in the grace period.
+    Once the `begin` command has recorded an occurrence, no other process can run it. Stopping the
+    pool therefore does not interrupt that command, and the job then runs in the grace period.
     """
 
     _overlap = "It was abandoned and may overlap the next occurrence"
@@ -432,11 +458,14 @@ class ScheduleSlot(Slot[Firing]):
 
     @property
     def deadline(self) -> float:
-        """Also limits the wait for the record, because the cluster may be unreachable."""
+        """The time at which the pool must call `run_out`.
+
+        A closing pool also limits the wait for `begin`, because the cluster may be unreachable.
+        """
         return self._pool.grace_ends_at + LEAVE_S if self._is_recording else super().deadline
 
     def run_out(self, now: float) -> None:
-        """Stop waiting for the record, or else stop or abandon the job."""
+        """Stop waiting for `begin` if that is in flight. Otherwise stop or abandon the job."""
         if self._is_recording:
             self._is_recording = False
             self.stop_waiting()
@@ -453,7 +482,8 @@ class ScheduleSlot(Slot[Firing]):
             return await self._schedule._begin(claim, due)
         finally:
             self._is_recording = False
-            if not self.takes_jobs():  # the stop was put off, and must end any further wait
+            # `stop_waiting` had no effect while `begin` was in flight, so repeat it now.
+            if not self.takes_jobs():
                 self.stop_waiting()
 
     def _name(self, firing: Firing) -> str:

@@ -1,14 +1,20 @@
-"""The schedule's replicated half: which occurrence fired last, and who works for it.
+"""The schedule's state machine, which lets each occurrence fire at most once.
 
-Pure: no I/O, no clock, no randomness. `schedule.py` is the other half.
+Pure: no I/O, no clock, no randomness. `schedule.py` is the client side.
 
-No server knows the time of day. A worker whose clock says that an occurrence is due proposes it, by
-its time in UTC, and is granted the schedule like a lock. The occurrence has fired only when the
-holder says that it begins: a grant may go to a session that is dead, or has been given up.
+The state is the time of the last occurrence that fired or was skipped, the token of the last job
+that began, and a holder and waiters like those of a lock. There is at most one holder, and the
+recorded time only increases, unless an operator resets it with `forget`.
 
-    commands   fire(request, due_ms, waits) -> token, or 0: it waits, or is passed over
-               begin(token, due_ms)     forget()
+The machine does not know the time of day. When a worker's clock says that an occurrence is due, the
+worker sends `fire` with the occurrence's Unix time, and is granted the schedule. The occurrence has
+fired only once the holder sends `begin`. This second step is needed because the grant may go to a
+client that has died or has stopped waiting.
+
+    commands   fire(request, due_ms, waits) -> token, or 0 if the request waits or is skipped
+               begin(token, due_ms)     forget()     and those of `HeldMachine`
     queries    describe()
+    events     grants and ejections, as described in `base/grant_queue.py`
 """
 
 from __future__ import annotations
@@ -29,7 +35,7 @@ class ScheduleState(HeldState):
 
 
 class ScheduleMachine(HeldMachine):
-    """One job at a time, for rising occurrences."""
+    """Grants a schedule to one worker at a time, for occurrences in increasing order of time."""
 
     type_name = "schedule"
     can_be_tried = True
@@ -42,13 +48,19 @@ class ScheduleMachine(HeldMachine):
 
     @command
     def fire(self, context: Context, request: Request, due_ms: Index, waits: bool = False) -> int:
-        """Ask to run an occurrence. While a job runs it is passed over, unless it `waits`."""
+        """Request the grant for an occurrence. Return its token, or 0 if it is not granted now.
+
+        If a job is running, the request is queued if `waits` is true, and otherwise the occurrence
+        is skipped in all processes. Raises ConditionFailed if this or a later occurrence has fired,
+        or if it would be skipped for a holder that has not begun or may be dead.
+        """
         self._check_new(due_ms)
         if not context.lives(context.session, request):
-            return 0  # another of several was granted before: see core/protocol/choice.py
+            return 0  # another alternative of the request has won: see core/protocol/choice.py
         holder = None if waits else self._grants.holder
         if holder and (holder.token != self._begun or context.is_overdue(holder.session)):
-            # Passed over for a job that never begins, or is dead, it could not be caught up.
+            # The holder may never begin its job, or may be dead. A skipped occurrence cannot be run
+            # later, so have the client ask again instead.
             raise ConditionFailed("it is not known whether a job runs: fire again", self._fired_ms)
         token = self.claim(context, request, None if waits else 0)
         if not token and not waits:
@@ -57,9 +69,9 @@ class ScheduleMachine(HeldMachine):
         return token
 
     @command
-    @frees  # what was granted is not to wait for room
+    @frees  # a holder must be able to begin even if the disk is full
     def begin(self, context: Context, token: int, due_ms: Index) -> None:
-        """The holder begins the job of an occurrence: nobody will run that one again."""
+        """Record that the holder is starting an occurrence, so that it cannot fire again."""
         self._held(context, token)
         self._check_new(due_ms)
         context.accept()
@@ -70,29 +82,29 @@ class ScheduleMachine(HeldMachine):
             raise ConditionFailed("this occurrence has fired, or a later one", self._fired_ms)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
-        """Do nothing: an occurrence is of who has begun it."""
+        """Do nothing: a running occurrence cannot be transferred to another session."""
 
     @command
     @operates
     def forget(self, context: Context) -> None:
-        """Forget what has fired: where a clock was ahead, nothing else would for as long."""
-        context.accept()  # it has no condition, so it refuses no transaction
+        """Clear the last occurrence. One that a fast clock recorded blocks all earlier times."""
+        context.accept()  # this command cannot fail, so it never aborts a transaction
         self._fired_ms = 0
 
     @query
     def describe(self, context: QueryContext) -> ScheduleState:
-        """Say which occurrence fired last, and who works for it."""
+        """Return the last occurrence that fired, with the schedule's holder and waiters."""
         return {**self.parties(context), "fired_ms": self._fired_ms}
 
     def is_empty(self) -> bool:
-        """Say whether nothing has ever fired."""
+        """Return whether the schedule has no recorded occurrence and no claims."""
         return not self._fired_ms and super().is_empty()
 
     def state(self) -> Any:
-        """Return the last occurrence as well."""
+        """Return the last occurrence, the token of the last job that began, and the claims."""
         return [self._fired_ms, self._begun, super().state()]
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Restore the data that `state` returned."""
         self._fired_ms, self._begun, grants = data
         super().load(grants)

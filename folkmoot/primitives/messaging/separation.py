@@ -37,25 +37,34 @@ from folkmoot.system.processes import at_fork
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 SUSPICIOUS_LOSSES = range(2, 11)
-"""One loss is usually a restart or an outage. Without the upper bound, a culprit with unlimited
-attempts would take every turn, and no job behind it would run."""
+"""The numbers of consecutive lost sessions for which a job is suspected of crashing its process.
+
+A single loss is usually a restart or an outage. Without the upper bound, a crashing job with
+unlimited attempts would be run alone forever, and the jobs after it would never run.
+"""
 PATIENCE_S = 300.0
-"""How long a job without a `ttl` can hold up the others. It may be waiting for one of them."""
+"""How long a job without a `ttl` can keep other jobs from starting while a suspect is isolated.
+
+The limit prevents a deadlock, because the running job may be waiting for one of those jobs.
+"""
 _POLL_S = 1.0
 _QUERY_TIMEOUT_S = 10.0
 
 
 class _Group:
-    """The seats of one process. Dictionaries serve as ordered sets."""
+    """The shared state of one process's job loops, each of which is represented by a `Seat`.
+
+    Dictionaries whose values are None serve as ordered sets.
+    """
 
     def __init__(self) -> None:
         self.taking: dict[Seat, None] = {}
-        """The seats that run no job, but that the cluster may regard as having one."""
+        """The seats that run no job, but may have a delivery or an acknowledgement in flight."""
         self.checking: dict[Seat, anyio.Event] = {}
-        """The seats that are asking whether their job is a suspect."""
+        """The seats that are querying whether their new job may have crashed earlier workers."""
         self.running: dict[Seat, None] = {}
         self.turns: dict[Seat, None] = {}
-        """The seats that have received a suspect. The first one has the turn."""
+        """The seats that need to run a job alone, in order. Only the first may do so now."""
         self.asleep: dict[Seat, Waiter[None]] = {}
 
     @property
@@ -64,7 +73,7 @@ class _Group:
 
     @property
     def is_suspended(self) -> bool:
-        """Whether a suspect has outlasted its turn. All jobs run together until it ends."""
+        """Whether an isolated job has run past `patience_s`, so that others may run beside it."""
         return (first := self.first) is not None and first in self.running and first._is_overdue
 
     @property
@@ -74,19 +83,22 @@ class _Group:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a suspect has to wait for a running job."""
+        """Whether a job is running within its `patience_s`, so that no job can run alone yet."""
         return not all(seat._is_overdue for seat in self.running)
 
     def wake(self) -> None:
-        """Wake the seat that has the turn, or all if there is none."""
+        """Wake the first seat that needs to run a job alone, or all seats if there is none."""
         for seat in [first] if (first := self.first) else list(self.asleep):
             if (waiter := self.asleep.pop(seat, None)) is not None:
                 waiter.set_result(None)
 
 
 _GROUPS: WeakValueDictionary[object, _Group] = WeakValueDictionary()
-"""All blocking clusters share an event loop, and the group under None. Each async client has its
-own group, because it may be in another thread, or stand for a process in a simulation."""
+"""The group of each async client, and under the key None the group of all blocking clusters.
+
+Blocking clusters can share a group because they share an event loop. An async client may run in
+another thread, or represent a separate process in a simulation.
+"""
 at_fork(after_in_child=_GROUPS.clear)
 
 
@@ -110,7 +122,7 @@ class Seat:
         )
         self._receiving: anyio.CancelScope | None = None
         self._suspect = 0
-        """The ID of the job for which it has asked for a turn."""
+        """The ID of the job that this seat has asked to run alone."""
         self._started_at = 0.0
 
     async def next_job(self) -> Task[Any]:
@@ -141,7 +153,7 @@ class Seat:
         return self._client.now() - self._started_at >= self.patience_s
 
     async def _stand_back(self) -> None:
-        """Wait without a job until the turns are over, or its own has come."""
+        """Wait without a job until all seats may start jobs, or this seat may run one alone."""
         group = self._group
         await self._loop.confirm()
         del group.taking[self]
@@ -151,13 +163,17 @@ class Seat:
             if group.first is self and self._client.now() >= ask_at:
                 ask_at = self._client.now() + _POLL_S
                 if not (await self._losses_of(self._suspect))["is_ready"]:
-                    self._end_turn()  # another process has taken it
+                    self._end_turn()  # the job is gone, or another process has taken it
             else:
                 await self._sleep()
         group.taking[self] = None
 
     async def _receive(self) -> Task[Any] | None:
-        """Take a job. Return None if a turn interrupts the wait, or its own turn finds no job."""
+        """Take a job from the queue.
+
+        Returns None if another seat cancels the wait in order to run a job alone, or if this seat
+        is due to run one alone and no job is ready.
+        """
         try:
             with self._client.scope_type() as self._receiving:
                 return await self._loop.obtain(0 if self in self._group.turns else None)
@@ -166,7 +182,8 @@ class Seat:
             return None
         finally:
             self._receiving = None
-        # This withdraws nothing. Its answer follows that of the cancelled wait's withdrawal.
+        # Wait until the cancelled `take` has been withdrawn. This command does nothing, but a
+        # session's commands are applied in order, so its response comes after that withdrawal.
         with suppress(FolkmootError):
             number = next(self._client.numbers)
             await self._resource.undo(QueueMachine.withdraw, number).wait(LEAVE_S)
@@ -189,7 +206,9 @@ class Seat:
         group = self._group
         if task.attempt == 1 or not await self._is_suspect(task) or group.is_suspended:
             self._end_turn()
-            for answered in tuple(group.checking.values()):  # a crash would cost them an attempt
+            # Wait for the seats that are still checking their jobs. If this job crashed the process
+            # now, each of those jobs would lose an attempt.
+            for answered in tuple(group.checking.values()):
                 await answered.wait()
             return group.is_open
         self._ask_for_turn(task)
@@ -216,7 +235,8 @@ class Seat:
         query = QueueMachine.folkmoot_losses
         try:
             found, _ = await self._resource.query(query, job, timeout=_QUERY_TIMEOUT_S)
-        except FolkmootError:  # as from a server of an earlier release; the job must still run
+        # For example, an older server lacks this query. The job must still run.
+        except FolkmootError:
             return NO_LOSSES
         return found
 

@@ -55,11 +55,14 @@ class Task(Grant, Generic[V]):
     """
 
     _was_told = False
-    """Whether the block may know that it has to stop, so that its return proves nothing."""
+    """Whether the job's code may have learned that it must stop, or has released the job itself.
+
+    If so, a normal return from the block does not prove that the work was completed.
+    """
     _has_returned = False
     """Whether the block is known to have reached its end."""
     _stray: BaseException | None = None
-    """The cancellation of another task that the block has let escape, which is its own fault."""
+    """A cancellation error of some other task that escaped from the block. It fails the job."""
 
     def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
         super().__init__(holding)
@@ -83,9 +86,10 @@ class Task(Grant, Generic[V]):
     vars(value)["lock"] = nullcontext()
 
     async def load(self, timeout_s: float | None) -> None:
-        """Ask for a value that was too large to come by itself: before the task is handed out.
+        """Fetch the job's value if the grant event omitted it. Called before the user gets the job.
 
-        Raises TaskTimeout, having given the job back, and TaskLost.
+        Any error puts the job back. Raises TaskTimeout if the query times out or its outcome is
+        unknown, and TaskLost if the job is no longer held.
         """
         if self._data is not None:
             return
@@ -137,7 +141,8 @@ class Task(Grant, Generic[V]):
         trace: TracebackType | None,
     ) -> bool | None:
         if error is None and self._scope and not self._scope.may_have_been_interrupted:
-            self._has_returned = True  # rather than swallowed a cancellation
+            # The block ran to its end; it did not return by swallowing a cancellation.
+            self._has_returned = True
         elif error is not None and is_stray_cancellation(error):
             self._stray = error
         return await super().__aexit__(kind, error, trace)
@@ -248,7 +253,11 @@ def is_failure(error: BaseException) -> bool:
 
 
 def is_wrong_function(error: BaseException) -> bool:
-    """Return whether a loop has rejected its function, rather than one that the job passed on."""
+    """Return whether the error says that the worker's own function is of the wrong kind.
+
+    A `WrongFunction` whose traceback includes user code came from a call inside the job, and is an
+    ordinary job failure.
+    """
     return isinstance(error, WrongFunction) and all(
         frame.f_globals.get("__name__", "").startswith("folkmoot.")
         for frame, _ in walk_tb(error.__traceback__)

@@ -1,18 +1,22 @@
-"""Topic: messages to all who subscribe, in one order, with a retention and durable cursors.
+"""A publish/subscribe topic with ordered messages, retention and durable cursors.
 
-WHAT IT PROMISES. A message that was answered is in the log once; its REVISION is the index of its
-entry, and all subscribers get all messages in that order, each once. RETAINED are the newest
-`count` and, beyond those, what some cursor has not acknowledged yet; all of it within `bytes`,
-a limit on their number and, if configured, an age on log time. Who subscribes with `since=`, falls
-behind, or loses its session goes on from where it was as far as they reach. Where they do not, the
-reader gets a Resync that names the gap. A slow reader slows no other.
+Guarantees:
 
-A CURSOR is a durable reader with a name: it goes on from what was acknowledged, in whichever
-process. AT LEAST ONCE: what was read and not acknowledged comes again. One consumer at a time has a
-cursor; others stand by, in order. A cursor holds what it has not acknowledged also while no client
-consumes; one that is forgotten costs up to `bytes` until it is deleted.
+* A successful `publish` adds its message exactly once. The message's revision is the index of its
+  log entry. Every subscriber receives messages in revision order, without duplicates.
+* The topic retains the newest `count` messages, and older ones that a cursor has not acknowledged.
+  Both are subject to the `bytes` limit, a limit on their number, and any `age` limit in log time.
+* A subscriber that passes `since=`, falls behind or loses its session catches up from the retained
+  messages. If some are gone, it receives a `Resync` that describes the gap.
+* A slow reader does not slow down other readers.
+* A cursor is a named, durable position from which any process can continue. It delivers at least
+  once: a message that was read but not acknowledged is delivered again.
+* A cursor has one active consumer at a time. Others wait on standby, in order of arrival.
 
-The machine behind it is in `topic_machine.py`.
+A cursor retains its unacknowledged messages even while it has no consumer, so an abandoned cursor
+can occupy up to `bytes` until it is deleted.
+
+`topic_machine.py` has the state machine.
 """
 
 from __future__ import annotations
@@ -183,7 +187,10 @@ class Topic(Proxy, Generic[V]):
         age: Duration | None = None,
         remove_idle: bool = False,
     ) -> dict[str, int]:
-        """Return what a topic is made with that retains so much (None: the default)."""
+        """Validate retention settings, and return them as a machine configuration.
+
+        A setting that is None is omitted, so the machine uses its default.
+        """
         age_ms = None if age is None else round(seconds(age, "age") * 1000)
         fields = {"count": count, "bytes": bytes, "age_ms": age_ms}
         config = {name: plain_scalar(value) for name, value in fields.items() if value is not None}
@@ -440,17 +447,17 @@ class Messages(Generic[V]):
 
     @property
     def _is_asking(self) -> bool:
-        """Whether the read that is under way waits for an answer, not for something to happen."""
+        """Whether the current read is waiting for a server's response, not for a new message."""
         return self._reader.is_asking
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> TopicItem[V]:
-        """Return the next message, waiting for it; or a Resync where some are gone.
+        """Wait for the next message, or return a `Resync` if messages were missed.
 
-        The value of one that is none of this type is an Undecodable. Raises ResourceDeleted or
-        ClosedError at the end.
+        A value that cannot be decoded arrives as an `Undecodable`. Raises `ResourceDeleted` if the
+        topic is deleted, and `ClosedError` if the client is closed.
         """
         item = await self._reader.__anext__()
         return Resync(item, item.upto) if isinstance(item, Gap) else item
@@ -522,9 +529,9 @@ class Consumer(Generic[V]):
         self._is_left = False
         self._task: object = None
         self._was_there = False
-        """The cursor has existed: if it does not after a lost session, it was deleted."""
-        self._read = 0  # the last one delivered
-        self._done = 0  # the last one that may be acknowledged
+        """Whether the cursor is known to have existed. If it is missing later, it was deleted."""
+        self._read = 0  # the last revision returned to the application
+        self._done = 0  # the last revision that may be acknowledged automatically
         self._gap_end = 0
         self._acknowledged = 0
         self._acknowledgement: Call[int] | None = None
@@ -569,16 +576,17 @@ class Consumer(Generic[V]):
 
     @property
     def _is_asking(self) -> bool:
-        """Whether the read that is under way waits for an answer, not for something to happen."""
+        """Whether the current read waits to regain the cursor or for a server's response."""
         return self._held().loss() is not None or self._reader.is_asking
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Delivery[V] | Resync[Gap]:
-        """Return the next message, waiting for it; or a Resync where some are gone.
+        """Wait for the next message, or return a `Resync` if messages were missed.
 
-        Raises as a live reader does, and ResourceDeleted when the cursor was deleted.
+        With `auto_ack`, this also acknowledges the previous message. Raises `ResourceDeleted` if
+        the topic or cursor is deleted, and `ClosedError` if the client is closed.
         """
         if self._auto_ack:
             self._done = self._read
@@ -620,7 +628,9 @@ class Consumer(Generic[V]):
                 TopicMachine.acknowledge, self._name, claim.token, revision
             )
         except BadCommand:
-            if revision != self._gap_end:  # the gap of a restore can end above the newest message
+            # The machine rejects a revision above the newest message. After a restore from backup,
+            # a gap can end at such a revision, and acknowledging the gap is not an error.
+            if revision != self._gap_end:
                 raise
         self._acknowledged = max(self._acknowledged, revision)
 
@@ -633,23 +643,27 @@ class Consumer(Generic[V]):
         return self._claim
 
     async def _claim_unless_left(self) -> None:
-        """Become the consumer, unless another task closes this meanwhile."""
+        """Wait to acquire the cursor, but stop if another task closes this consumer."""
         with self._asking.until_closed():
             await self._take_cursor()
         if self._is_left:
-            await self._leave()  # the grant may have come in the same turn
+            await self._leave()  # release a grant that arrived just as the consumer was closed
 
     async def _take_cursor(self) -> None:
-        """Become the consumer, and go on from what was acknowledged."""
+        """Acquire the cursor, and restart the reader at the cursor's acknowledged revision."""
         before = self._claim
         if before is not None and before.ending is not None and before.ending.cause == "deleted":
             raise ResourceDeleted(f"{before.title} was deleted")
         present = None
-        if self._since == 0 and before is None:  # all that is retained: the rest is no gap
+        # `since=0` means the oldest retained message. Start just before that message, so that older
+        # ones are not reported as a gap.
+        if self._since == 0 and before is None:
             (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
         elif type(self._since) is int and before is None:
             _, revision = await self._resource.query(TopicMachine.read, self._since, 1)
-            if self._since > revision:  # it comes from another store, and must not be stored
+            # A future revision must have come from another store. Start at the current revision
+            # instead, so that the cursor does not skip new messages.
+            if self._since > revision:
                 self._since = present = revision
         self._claim = claim = await self._obtain()
         token, acknowledged = claim.answer
@@ -661,7 +675,7 @@ class Consumer(Generic[V]):
             self._reader.report_gap(at)
 
     async def _obtain(self) -> Claim:
-        """Wait for the cursor, over as many sessions as it takes."""
+        """Wait for the cursor's grant, retrying after temporary errors and lost sessions."""
         client = self._resource.client
         retry = Retry(
             client, NO_DEADLINE, is_established=self._claim is not None, also=(GrantLost,)
@@ -688,14 +702,16 @@ class Consumer(Generic[V]):
                 lambda _: resource.send(TopicMachine.consume, name, request, since)
             )
         except StorageFull as full:
-            # A new cursor would hold more. An old one may hold what fills the disk.
+            # A full disk rejects `consume`, because a new cursor would retain more messages.
+            # Consuming an existing cursor may free space, so `resume` is still allowed.
             claim = Claim(resource, _WORDS, cursor=name)
             request = claim.key
             try:
                 await Acquisition(claim, None).obtain(
                     lambda _: resource.send(TopicMachine.resume, name, request)
                 )
-            except (ConditionFailed, BadCommand):  # some member may be of an older release
+            # The cursor cannot be resumed, or a server of an older release lacks `resume`.
+            except (ConditionFailed, BadCommand):
                 raise full from None
         finally:
             self._was_there |= claim.answer is not None
@@ -705,11 +721,13 @@ class Consumer(Generic[V]):
         return self._acknowledgement is not None and not self._acknowledgement.done
 
     def _send_acknowledgement(self) -> None:
-        """Acknowledge without waiting. While one is under way, a later one may cover it."""
+        """Acknowledge the processed messages, if there are new ones, without awaiting a
+        response.
+        """
         claim = self._held()
         if self._done <= self._acknowledged or claim.loss() is not None:
             return
-        with suppress(Overloaded):  # the next one covers it
+        with suppress(Overloaded):  # the next acknowledgement will include these messages
             self._acknowledgement = self._resource.send(
                 TopicMachine.acknowledge, self._name, claim.token, self._done
             )

@@ -1,31 +1,37 @@
-"""The topic's replicated half: messages, retention, who subscribes, and the cursors.
+"""The topic's state machine: retained messages, subscriptions and durable cursors.
 
-Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `topic.py` is the other half, and
-says what a user may rely on.
+Pure: no I/O, no clock, no randomness. `topic.py` is the client side, and states the guarantees.
 
-Messages are opaque bytes. A message's REVISION is the index of its entry. What
-stays RETAINED is the newest `count` of them, for late readers, and before those all that some
-cursor has not acknowledged: these are HELD. Nothing of it is beyond `bytes`, the age, if one is
-configured, or `_held_max`: those bound what a topic takes, whatever subscribers and cursors do.
-`floor` is the revision of the newest message that has gone. A topic with `remove_idle` may have had
-a predecessor, so its head and floor start just below the entry that first uses it.
+The state has these parts, whose invariants are listed on `TopicMachine`:
 
-A CURSOR is a name and the revision up to which its messages are acknowledged. One consumer at a
-time holds it (see `base/grant_queue.py`); others wait, on standby. It holds also while no
-client consumes, until it is deleted.
+* Messages, which are opaque bytes. A message's revision is the index of its log entry. The topic
+  retains the newest `count` messages for late readers. It also holds older messages that a cursor
+  has not acknowledged, up to a total of `_held_max`. The `bytes` and age limits apply to all
+  messages, so no reader can make a topic grow without bound.
+* `head`, the revision of the newest message, and `floor`, that of the newest discarded message. A
+  topic with `remove_idle` may replace an earlier one with the same name, so its head and floor
+  start just below the index of the entry that first uses it.
+* Subscriptions, which end with their sessions.
+* Cursors, each with a name and the revision up to which it has acknowledged messages. A cursor is
+  granted to one consumer at a time, while others wait. It holds messages until it is deleted, even
+  without a consumer.
+
+The interface is:
 
     commands   publish(message) -> revision    subscribe/unsubscribe(kind, text)
-               consume(cursor, request, since or nil) -> [token, acknowledged] or [0, 0]
-               resume(cursor, request)    the same for a cursor that exists, also without room
+               consume(cursor, request, since or nil) -> [token, acknowledged], or [0, 0] if queued
+               resume(cursor, request): `consume` for an existing cursor, allowed on a full disk
                acknowledge(cursor, token, revision)    withdraw(cursor, request)
                delete_cursor(cursor)
     queries    read(after, limit)    tail(before, limit)    has_cursor(cursor)
                subscribers()    describe()
-    events     message [revision, time, message], to each session that subscribed, its own included;
-               to a consumer (`base/grant_queue.py`); a grant's note is the acknowledged revision
+    events     message [revision, time, message], to every subscribed session, even the publisher's
+               grants and ejections, to consumers (`base/grant_queue.py`); a grant carries the
+               cursor's acknowledged revision
 
-A retained message is owed to the entry that published it, a subscription to the one that made it.
-The remainder is small: head and floor, which outlive all messages, the cursors and the last token.
+For compaction, each message and subscription is owned by the log entry that created it (see
+`Context.retain`). `remainder` stores the rest, which is small: the head and floor, which outlive
+all messages, the cursors, and the last fencing token.
 """
 
 from __future__ import annotations
@@ -62,31 +68,40 @@ COUNT_DEFAULT, COUNT_MAX = 1000, 1_000_000
 BYTES_DEFAULT, BYTES_MAX = 16 << 20, 1 << 30
 AGE_MAX_MS = 10 * 365 * 24 * 3600 * 1000
 HELD_MAX = 100_000
-"""Messages that are retained at most while cursors hold, where `count` is not more: what a message
-costs beside its bytes is bounded, too. The oldest goes, and its reader is told of a gap."""
+"""The most messages that a topic retains for its cursors, unless `count` or HELD_COST_BYTES allows
+more.
+
+This bounds the per-message overhead, which `bytes` does not count. Beyond the limit, the oldest
+message is dropped, and a consumer that has not read it sees a gap.
+"""
 HELD_COST_BYTES = 256
-"""From version 2, cursors hold one message per this many of `bytes`, if that exceeds HELD_MAX."""
+"""From version 2, cursors can retain `bytes // HELD_COST_BYTES` messages if that exceeds
+HELD_MAX.
+"""
 RELEASED_MAX = 100_000
-"""From version 2, the messages that one command drops. The rest are trimmed in steps."""
+"""From version 2, the most messages that one command drops. Any others are dropped in later
+steps.
+"""
 CURSORS_MAX = 10_000
-"""Cursors of one topic; one more is answered with LimitExceeded. Delete those not needed."""
+"""Maximum number of cursors per topic. Creating another raises LimitExceeded."""
 CursorName = Annotated[str, Size(512, least=1)]
 PAGE_MESSAGES_MAX = 1000
-"""Messages in one page of `read`; the client asks for the next."""
+"""Maximum number of messages in one response to `read` or `tail`."""
 LISTED_MAX = 1000
-"""Subscribers are listed up to so many, and cursors, those furthest behind first; `describe` says
-how many there are."""
+"""The most subscribers or cursors that a query lists. `describe` also returns their full counts."""
 AGED_MAX = 2000
-"""Messages that go at once because of their age, lest a million of them be one piece of work."""
+"""The most messages dropped in one step of expiry or trimming, so that no step stalls the
+server.
+"""
 _AGE = "age"
 
 
 @lazy_attrs.frozen
 class Limits:
-    """The bounds of what a topic keeps, as its configuration says them."""
+    """A topic's retention settings."""
 
     count: int = COUNT_DEFAULT
-    """Kept even if all cursors have acknowledged them; what cursors hold comes on top."""
+    """Number of recent messages that are retained even if every cursor has acknowledged them."""
     bytes: int = BYTES_DEFAULT
     age_ms: int | None = None
     remove_idle: int | None = None
@@ -105,20 +120,21 @@ class TopicState(TypedDict):
     """The configured count, bytes and age in ms."""
     subscribers: int
     cursors: list[tuple[str, int, int, str, int]]
-    """Name, acknowledged, consumer's session (0: none), client's name, how many wait."""
+    """For each cursor: name, acknowledged revision, consumer's session ID or 0, consumer's client
+    name, and number of standby consumers.
+    """
     cursor_count: int
 
 
 class TopicMachine(SubscribedMachine, ConfigurableMachine):
     """The replicated state of one topic.
 
-    - After every entry the retained messages keep to the configured bytes. There are more than
-      `count` only while a cursor has not acknowledged the oldest, and never more than
-      `_held_max` then.
-    - Where an age is set, the deadline is that of the oldest retained message, and there is none
-      without one.
-    - The exception to both is `_is_trimming`: a large excess is dropped in
-      steps of AGED_MAX, and the deadline stays overdue until the last step.
+    - After every log entry, the retained messages fit in `bytes`. Their number exceeds `count` only
+      while a cursor has not acknowledged the oldest, and is then at most `_held_max`.
+    - If an age limit is set, the machine's deadline is the expiry time of the oldest retained
+      message. A topic without messages has no deadline.
+    - Both rules are suspended while `_is_trimming` is set. A large excess is then dropped in steps
+      of AGED_MAX messages, and the deadline stays overdue until the last step.
     """
 
     type_name = "topic"
@@ -134,17 +150,20 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         "remove_idle": LevelRule(6, "the remove_idle setting")
     }
     retention = Retention.ENTRIES
-    # Proven in tests/unit/core/state/test_owned_items.py.
-    is_proven = True  # saves a seventh of a command
+    # tests/unit/core/state/test_owned_items.py verifies this machine's use of `retain` and
+    # `supersede`, so the server can skip checking it at run time.
+    is_proven = True  # saves about a seventh of the time per command
 
     def __init_subclass__(cls) -> None:
-        # A custom machine's version rises by itself, so inheriting 2 would end the rollback.
+        # A subclass that declares no version stays at 1. The cluster activates new versions of
+        # custom machines automatically, so inheriting 2 would prevent a rollback to an older
+        # release.
         if next(one for one in cls.__mro__ if "type_version" in vars(one)) is TopicMachine:
             cls.type_version = 1
         super().__init_subclass__()
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Take `count`, `bytes` and `age_ms`: how many messages are retained, and how long."""
+        """Create an empty topic. The keys of `config` are the fields of `Limits`."""
         super().__init__(config)
         self._limits = Limits(**config)
         self._messages = Retained()
@@ -152,14 +171,15 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         self._tokens, self._waiting = Tokens(), Waiting()
         self._cursors = Cursors()
         self._claimed: dict[int, dict[int, Cursor]] = {}
-        """By session: the cursors on which it has claims, by number, so that its end looks at no
-        others.
+        """Maps each session to the cursors that it holds or waits for, keyed by `Cursor.number`.
+
+        This lets `session_ended` avoid scanning all cursors.
         """
 
     @command
     @needs("publish")
     def publish(self, context: Context, message: Value) -> int:
-        """Publish to all who subscribe, and retain. Returns the revision."""
+        """Retain a message, send it to all subscribers, and return its revision."""
         messages, limits, revision = self._messages, self._limits, context.index
         context.accept()
         context.retain()
@@ -180,9 +200,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     def consume(
         self, context: Context, cursor: CursorName, request: Request, since: Index | None = None
     ) -> tuple[int, int]:
-        """Become the cursor's consumer, or wait for it; a new cursor starts at `since`, or now.
+        """Acquire a cursor for the calling session, or queue the request if the cursor is held.
 
-        Returns (token, acknowledged), or (0, 0) where it waits.
+        A missing cursor is created at revision `since`, or by default at the newest message.
+        Returns `(token, acknowledged revision)`, or `(0, 0)` if the cursor is not granted now.
         """
         found = self._cursors.get(cursor)
         is_new = found is None
@@ -203,9 +224,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     @frees
     @needs("consume")
     def resume(self, context: Context, cursor: str, request: Request) -> tuple[int, int]:
-        """Consume a cursor that exists: the messages that it holds can go only if it is consumed.
+        """Acquire or wait for an existing cursor. Unlike `consume`, this works on a full disk.
 
-        A session may make one claim in this way, so that many of them cannot use up the reserve.
+        Consuming the cursor lets the topic drop the messages that it holds. The session must have
+        no other claim on the cursor, so that repeated claims cannot exhaust the disk reserve.
         """
         found = self._cursors.get(cursor)
         if found is None or found.grants.has_claims(context.session):
@@ -216,7 +238,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     @frees
     @needs("consume")
     def acknowledge(self, context: Context, cursor: str, token: int, revision: int) -> int:
-        """Move the cursor forward, by its consumer; never back. Returns where it stands."""
+        """Advance a cursor that the caller holds, and return its position. It never moves back."""
         found = self._cursors.get(cursor)
         holder = found.grants.holder if found is not None else None
         if found is None or holder is None or not _is_held_by(holder, context.session, token):
@@ -233,7 +255,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     @frees
     @needs("consume")
     def withdraw(self, context: Context, cursor: str, request: int) -> bool:
-        """End the session's claim on a cursor, waiting or consuming; False where there is none."""
+        """Release a cursor or stop waiting for it. Return False if the request has no claim."""
         found = self._cursors.get(cursor)
         claim = None if found is None else found.grants.find(context.session, request)
         if found is None or claim is None:
@@ -247,7 +269,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     @command
     @frees
     def delete_cursor(self, context: Context, cursor: str) -> bool:
-        """Forget a cursor, and tell its consumer and those who wait; False where there is none."""
+        """Delete a cursor, and notify its consumer and waiters. Return whether it existed."""
         if self._cursors.get(cursor) is None:
             return False
         context.accept()
@@ -266,12 +288,14 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     def read(self, context: QueryContext, after: int, limit: int) -> tuple[int, int, list[Message]]:
         """Return (floor, head, the oldest retained messages above `after`), as one page.
 
-        If a restore discarded `after`, the floor is at least the revision of that restore.
+        If `after` is a revision that was lost in a restore from backup, the returned floor is at
+        least the revision of that restore, so that the reader sees a gap.
         """
         messages = self._messages
         limit = max(1, min(limit, PAGE_MESSAGES_MAX))
         floor = messages.floor
-        for begin, end in getattr(context, "folkmoot_discarded", ()):  # a test harness has none
+        # The context of a test harness has no `folkmoot_discarded`.
+        for begin, end in getattr(context, "folkmoot_discarded", ()):
             if begin < after < end:
                 floor = max(floor, end)
         return floor, messages.head, messages.after(after, limit)
@@ -286,18 +310,18 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     @query
     @needs("consume")
     def has_cursor(self, context: QueryContext, cursor: str) -> bool:
-        """Say whether there is a cursor of that name."""
+        """Return whether a cursor with this name exists."""
         return self._cursors.get(cursor) is not None
 
     @query
     def subscribers(self, context: QueryContext) -> list[tuple[int, str]]:
-        """Return (session, client's name) of each session that subscribes, in rising order."""
+        """Return `(session ID, client name)` for up to LISTED_MAX subscribers, in ID order."""
         sessions = self._subscriptions.everybody()[:LISTED_MAX]
         return [(session, context.client_name(session)) for session in sessions]
 
     @query
     def describe(self, context: QueryContext) -> TopicState:
-        """Say what is retained, and who is subscribed or consumes."""
+        """Return the topic's size, limits and subscriber count, and its slowest cursors."""
         messages = self._messages
         cursors = nsmallest(
             LISTED_MAX, self._cursors.items(), key=lambda item: (item[1].acknowledged, item[0])
@@ -315,7 +339,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         }
 
     def folkmoot_subscribed(self, context: Context) -> None:
-        """Note the first use."""
+        """Initialize the head and floor of a `remove_idle` topic if this is its first use."""
         self._begin(context)
 
     def folkmoot_config(self) -> dict[str, int]:
@@ -323,7 +347,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return attrs.asdict(self._limits, filter=lambda _, value: value is not None)
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Replace the retention settings with `config`, which is already validated."""
         self._limits = Limits(**config)
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
@@ -335,7 +359,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         self._trim(context)
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """Drop what is older than the retention's age, or continue trimming."""
+        """Drop up to AGED_MAX expired messages, or run the next step of a trim in progress."""
         if self._is_trimming:
             self._trim(context)
             return
@@ -345,12 +369,13 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             if not messages or messages.oldest[1] + age_ms > context.time:
                 break
             context.supersede(messages.drop_oldest())
-        self._set_age(context)  # which may be due at once: the next batch goes on
+        self._set_age(context)  # if expired messages remain, the next batch drops more
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget that the session subscribed; its cursors pass to who waits.
+        """Remove the session's subscriptions and claims, and grant its cursors to their waiters.
 
-        In the order in which they were created: each grant draws a token.
+        Each grant draws a fencing token, so all servers must use the same order: that in which the
+        cursors were created.
         """
         self.cut_subscriptions(context, session)
         for _, cursor in sorted(self._claimed.pop(session, {}).items()):
@@ -366,16 +391,16 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
                 cursor.grants.grant_next(context, cursor.acknowledged)
 
     def count_claims(self) -> int:
-        """Return how many wait for a cursor."""
+        """Return the number of requests that are waiting for a cursor."""
         return self._waiting.size_bytes // CLAIM_BYTES
 
     def holds_grant(self, token: int) -> bool:
-        """Say whether a cursor is consumed under this token."""
+        """Return whether a consumer holds a cursor under this fencing token."""
         return token in self._tokens.held
 
     @property
     def stays_until(self) -> int:
-        """Up to the last fencing token."""
+        """The last fencing token issued. The topic is kept until the log index reaches it."""
         return self._tokens.last
 
     @property
@@ -385,7 +410,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What the retained messages take, and the cursors, each as five of them."""
+        """The size of the retained messages, plus a fixed overhead per message and per cursor."""
         count = len(self._messages) + 5 * len(self._cursors)
         return self._messages.size_bytes + ITEM_BYTES * count
 
@@ -396,11 +421,15 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     @property
     def snapshot_bytes(self) -> int:
-        """Items and filters."""
+        """The estimated size of the messages, cursors and subscriptions in a snapshot."""
         return self.stored_bytes + self._subscriptions.snapshot_bytes
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the newest revision, and the cursors that are moved."""
+        """Copy into `empty` just enough state for a dry run of a transaction's commands.
+
+        That is the newest revision, and the cursors that the commands acknowledge. Returns whether
+        this is sufficient, which it is if every command is `publish` or `acknowledge`.
+        """
         empty._messages.restore(self._messages.head, self._messages.head)
         for cursor in dict.fromkeys(args[0] for name, args in commands if name == "acknowledge"):
             found = self._cursors.get(cursor)
@@ -409,7 +438,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return all(name in ("publish", "acknowledge") for name, _ in commands)
 
     def idle(self) -> bool:
-        """Say whether it has no subscription or cursor, and no past that it must remember."""
+        """Return whether the topic can be removed.
+
+        It must have no subscriptions, cursors or reconfigured settings. It must also never have had
+        a message or, with `remove_idle`, have none left.
+        """
         if self.folkmoot_is_configured:
             return False
         has_past = len(self._messages) if self._limits.remove_idle else self._messages.head
@@ -429,7 +462,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return self.folkmoot_wrap([*state, True] if self._is_trimming else state)
 
     def restore_remainder(self, data: Any) -> None:
-        """Take what `remainder` gave."""
+        """Restore the state that `remainder` returned."""
         head, floor, last_token, cursors, *trimming = self.folkmoot_unwrap(data)
         self._is_trimming = bool(trimming)
         self._messages.restore(head, floor)
@@ -445,7 +478,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take back a message or a subscription."""
+        """Restore a message or a subscription from its retained log entry."""
         if name == "subscribe":
             self.restore_subscription(context, args)
             return
@@ -455,12 +488,19 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             context.set_deadline(_AGE, context.time + age_ms)
 
     def _begin(self, context: Context) -> None:
-        """At the first use of a removable topic, make all earlier positions a gap."""
+        """On the first use of a `remove_idle` topic, set its head and floor just below this entry.
+
+        An earlier topic with this name may have had messages, so a reader that resumes from an
+        older revision must see a gap.
+        """
         if self._limits.remove_idle and not self._messages.head:
             self._messages.restore(context.index - 1, context.index - 1)
 
     def _is_version_2(self, context: Context) -> bool:
-        """The version of a subclass is its own, and says nothing about the topic's."""
+        """Return whether this is the built-in topic at version 2 or later.
+
+        A custom subclass numbers its own versions, which say nothing about the topic's.
+        """
         return context.version >= 2 and self.type_name == TopicMachine.type_name
 
     def _held_max(self, context: Context) -> int:
@@ -468,14 +508,17 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return max(HELD_MAX, by_size)
 
     def _claims(self, session: int, cursor: Cursor, claim: Claim | None) -> tuple[int, int]:
-        """Note a new claim, and answer it; there is none where its session wants it no more."""
+        """Record a new claim in `_claimed`, and return the result for `consume` or `resume`.
+
+        `claim` is None if the session no longer wants the grant.
+        """
         if claim is None:
             return 0, 0
         self._claimed.setdefault(session, {})[cursor.number] = cursor
         return claim.token, cursor.acknowledged if claim.token else 0
 
     def _forget_claim(self, cursor: Cursor, claim: Claim) -> None:
-        """Note that a claim has ended: perhaps its session has no other on the cursor."""
+        """Remove a cursor from `_claimed` if the claim that ended was its session's last on it."""
         if not cursor.grants.has_claims(claim.session):
             claimed = self._claimed[claim.session]
             del claimed[cursor.number]
@@ -483,7 +526,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
                 del self._claimed[claim.session]
 
     def _trim(self, context: Context) -> None:
-        """Drop one step of the excess, and set the deadline for whatever comes next."""
+        """Drop up to AGED_MAX excess messages, and schedule the next trimming step or expiry."""
         self._is_trimming = True
         count = len(self._messages)
         self._let_go(context)
@@ -492,9 +535,13 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         self._set_age(context)
 
     def _let_go(self, context: Context) -> None:
-        """Drop what is beyond the count and acknowledged by all, or beyond the other bounds.
+        """Drop the oldest messages while the topic exceeds `count` or `bytes`.
 
-        Wherever a message comes, a cursor moves or a cursor goes. A new one only holds more.
+        A message that a cursor has not acknowledged is dropped only to satisfy `bytes` or
+        `_held_max`. A very large excess is left for `_trim` to finish.
+
+        Call this after adding a message, and after advancing or deleting a cursor. Creating a
+        cursor never allows more to be dropped.
         """
         messages, limits = self._messages, self._limits
         before, lowest = messages.floor, self._cursors.lowest()
@@ -507,7 +554,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
                 and messages.size_bytes <= limits.bytes
                 and len(messages) <= self._held_max(context)
             ):
-                break  # and all behind it is held, too
+                break  # the slowest cursor also holds every later message
             context.supersede(messages.drop_oldest())
             above -= 1
             if self._is_trimming and count - len(messages) == AGED_MAX:
@@ -520,7 +567,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             self._set_age(context)
 
     def _set_age(self, context: Context) -> None:
-        """Let the deadline be that of the oldest message, which is another one now."""
+        """Update the deadline after the oldest message has changed.
+
+        The deadline is that message's expiry time, or is due at once during a trim.
+        """
         age_ms, messages = 0 if self._is_trimming else self._limits.age_ms, self._messages
         if age_ms is None:
             return

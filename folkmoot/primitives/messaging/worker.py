@@ -71,7 +71,7 @@ class Worker:
         self._source, self._function = queue, function
         self._client = queue._resource.client  # noqa: SLF001 - of the same package
         self._ended: anyio.Event | None = None
-        """Exists once it has been started."""
+        """The event that is set when the worker ends. None until the worker is started."""
         self._waiting = 0
         self._pool = Pool(queue, self._client, limits, new_slot)
 

@@ -74,18 +74,14 @@ class Limits(NamedTuple):
 
 
 class JobExited(Exception):
-    """A job has raised something other than an `Exception`, which is the cause of this one."""
+    """Wraps a `BaseException` from a job, such as `SystemExit`, so that only the job fails."""
 
     def __repr__(self) -> str:
         return repr(self.__cause__)
 
 
 class Pool(Loop):
-    """A worker in one process.
-
-    `source` is the application's queue or schedule, and `owner` is the client or blocking cluster
-    that closes the pool.
-    """
+    """Supervises one worker: starts a slot per concurrent job, and enforces the time limits."""
 
     def __init__(self, source: object, owner: object, limits: Limits, new_slot: NewSlot) -> None:
         super().__init__(f"the worker of {source!r}")
@@ -93,7 +89,7 @@ class Pool(Loop):
         self.limits, self.grace_s = limits, limits.grace_s
         self.is_running = self.is_paused = False
         self.interruption: BaseException | None = None
-        """What a signal handler raised inside a job. The program must still receive it."""
+        """An exception that a signal handler raised inside a job, kept to be raised again."""
         self._slots: list[Slot[Any]] = []
         self._starting = 0
         """The number of slots whose task or thread has yet to call `serve`."""
@@ -106,7 +102,7 @@ class Pool(Loop):
 
     @property
     def state(self) -> str:
-        """Its state in words, once it has been started or closed."""
+        """The pool's state, for the `repr` of a worker that has been started or closed."""
         if self.error is not None:
             return f"ended by {type(self.error).__name__}"
         return "running" if not self.is_closed else "closing" if self.is_running else "closed"
@@ -136,7 +132,8 @@ class Pool(Loop):
         self.retry = BackgroundRetry(self.client, title, also=(LimitExceeded, NotHeld, TaskLost))
         try:
             await self._supervise(start_slot)
-            # This withdraws nothing. Its answer follows those of the slots' last commands.
+            # Wait for the slots' last commands. This withdrawal does nothing, but a session's
+            # commands are applied in order, so its response comes after theirs.
             with suppress(FolkmootError):
                 number = next(self.client.numbers)
                 await proxy._resource.undo(proxy._words.withdraw, number).wait(LEAVE_S)
@@ -173,7 +170,8 @@ class Pool(Loop):
     def stop(self) -> None:
         """Stop taking jobs, and begin the grace period. Idempotent."""
         self.is_closed = True
-        if not self._has_stopped_slots:  # each slot calls this as it ends
+        # Every slot calls `stop` as it ends, so avoid going through all slots each time.
+        if not self._has_stopped_slots:
             self._has_stopped_slots = self.is_running
             self._begin_grace()
 
@@ -184,7 +182,7 @@ class Pool(Loop):
             self._begin_grace()
 
     def resume(self) -> None:
-        """Take jobs again after `pause`, unless it has been closed. A later stop has full grace."""
+        """Take jobs again after `pause`, unless the pool is closed, and reset the grace period."""
         if self.is_paused and not self.is_closed:
             self.is_paused, self._stopped_at = False, math.inf
             self._interrupt_waits()
@@ -204,7 +202,10 @@ class Pool(Loop):
         self._changed.set_result(None)
 
     def is_finishing(self, excluded: Container[object]) -> bool:
-        """Return whether a job, other than those of these runners, may yet finish untold."""
+        """Return whether a close must wait for a slot whose job has not been told to stop.
+
+        Slots whose task or thread is in `excluded` are ignored.
+        """
         waited = (slot for slot in self._slots if slot.is_awaited and slot.runner not in excluded)
         return self.is_running and any(slot.phase is not Phase.STOPPING for slot in waited)
 
@@ -226,7 +227,9 @@ class Pool(Loop):
                 await self._changed.wait()
 
     def _fill(self, start_slot: Callable[[], object], now: float) -> None:
-        """Start the missing slots. After a refusal, the supervisor's next round tries again."""
+        """Start slots up to `capacity`. If a thread cannot start, warn and leave it to a later
+        call.
+        """
         for count in range(self._usable + self._starting, self.capacity):
             if start_slot() is False:
                 if self._refusals.is_due(now):
@@ -260,7 +263,7 @@ class Slot(Generic[G]):
         self._pool, self._function = pool, function
         self._task: G | None = None
         self._due = math.inf
-        """The end of the job's `ttl` or of its cleanup."""
+        """When the job's `ttl` expires or, once it is told to stop, when its cleanup time does."""
         self._waiting: anyio.CancelScope | None = None
 
     @property
@@ -271,26 +274,30 @@ class Slot(Generic[G]):
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a close waits for it. An idle slot may await an answer, or a hand-over's end."""
+        """Whether closing the pool waits for this slot.
+
+        An abandoned slot is never awaited. An idle slot is, because it may have a command in
+        flight, except during a session hand-over, when it could be waiting for that to end.
+        """
         if self.phase is Phase.IDLE:
             return self.client.leaving is None
         return self.phase is not Phase.ABANDONED
 
     @property
     def is_busy(self) -> bool:
-        """Whether it has a job that has not been abandoned."""
+        """Whether the slot has a job that has not been abandoned."""
         return self.phase in (Phase.RUNNING, Phase.STOPPING)
 
     async def run(self) -> None:
-        """Run jobs while it `continues`. Raising ends the pool."""
+        """Run jobs while `continues` returns true. Raising an exception ends the pool."""
         raise NotImplementedError
 
     def continues(self) -> bool:
-        """Return whether it may take another job, now or after a pause."""
+        """Return whether the slot may take another job, now or after a pause."""
         return not (self._pool.is_closed or self.client.is_ending or self.phase is Phase.ABANDONED)
 
     def takes_jobs(self) -> bool:
-        """Return whether it may start a job now."""
+        """Return whether the slot may start a job now."""
         return self.continues() and not self._pool.is_paused
 
     def waiting(self) -> anyio.CancelScope:
@@ -324,7 +331,9 @@ class Slot(Generic[G]):
                 self.phase, self._due = Phase.IDLE, math.inf
 
     def run_out(self, now: float) -> None:
-        """Tell a running job to stop, or abandon one that has not."""
+        """Tell a running job to stop, or abandon a job that was told and has not stopped in
+        time.
+        """
         task = self._task
         assert task is not None, f"an idle slot of {self._pool.title} has a deadline"
         if self.phase is Phase.STOPPING:
@@ -338,7 +347,8 @@ class Slot(Generic[G]):
         self.client.warn(f"{self._name(task)} {reason}, and is told to stop")
         claim = claim_of(task)
         claim.revoke(Ending(cause, 0, reason))
-        if claim.ending is None:  # the function has settled the job, and still runs
+        # The function has already released its grant, but is still running.
+        if claim.ending is None:
             for guard in claim.guards:
                 guard.ask_to_stop()
         self._begin_cleanup()
