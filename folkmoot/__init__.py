@@ -459,7 +459,7 @@ _HOMES = {
     "open": "folkmoot.api.opening",
     "query": "folkmoot.core.state.machine",
 }
-"""Where each name lives: what the imports above say to type checkers."""
+"""The module of each public name, for lazy imports. It must match the `TYPE_CHECKING` imports."""
 _ALIASES = {"LockGrant": "Grant"}
 """Names from earlier releases, and their current names."""
 

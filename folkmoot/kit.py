@@ -1,14 +1,14 @@
 """The base classes of custom primitives. docs/custom-primitives.md builds one, step by step.
 
-The built-in primitives are made of the same. A MACHINE is the replicated half, and runs on every
-server; a PROXY is what programs use. Of each there are bases for
+The built-in primitives use the same classes. A primitive consists of a state machine, which runs on
+every server, and a proxy, which applications call. Choose their base classes by purpose:
 
-    a state that is watched                         WatchedMachine     Proxy
-    what one or several hold, while others wait     HeldMachine,       Held, Shared, Entered
-                                                    SharedMachine
-    commands that are answered later                WaitingMachine     Waiting
+    Purpose                                Machine                       Proxy
+    State that clients can watch           WatchedMachine                Proxy
+    Grants, with a queue of waiters        HeldMachine, SharedMachine    Held, Shared, Entered
+    Commands that wait for a condition     WaitingMachine                Waiting
 
-`Machine` alone is enough for the rest.
+For anything else, subclass `Machine` directly.
 """
 
 from __future__ import annotations

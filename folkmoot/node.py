@@ -3,8 +3,8 @@
     async with Node(NodeConfig(node_id=1, members=(...), data_dir="data-1")) as node:
         await node.wait_stopped()
 
-Without `members` it is a cluster of one, reached in memory by clients of the same process
-(`node.transport`); without `data_dir` it keeps everything in memory.
+Without `members`, the node is a cluster of one, which clients in the same process reach through the
+in-memory `node.transport`. Without `data_dir`, the node keeps its data in memory.
 """
 
 from __future__ import annotations
@@ -85,8 +85,9 @@ class Node:
             raise UsageError(
                 f"node {self.config.node_id} was already started: create a new Node to restart it"
             )
-        self._server_scope = anyio.CancelScope()  # shields from when it is started: see _run
-        # An embedded node shares the shelter of its cluster, which stops the client first.
+        self._server_scope = anyio.CancelScope()  # shielded once the server has started: see _run
+        # A `Shelter` keeps the server running while asyncio cancels all tasks. A node that is
+        # embedded in a `Cluster` uses that cluster's, so that the client stops before the server.
         self._own_shelter = None if SHELTER.get() else Shelter(self._server_scope.cancel)
         inherited = SHELTER.set(SHELTER.get() or self._own_shelter)
         try:
@@ -121,7 +122,7 @@ class Node:
         self.server = self._server_type(
             *(config, self._registry, files, transport),
             clock=self._clock,
-            # A clock of its own means that it lives in a simulation, with all that it says.
+            # A custom clock indicates a simulation, whose output must not depend on the real time.
             unix_clock=time.time if self._clock is boot_clock else None,  # noqa: TID251
             rng=self._rng,
         )
@@ -132,7 +133,8 @@ class Node:
         self._tasks = anyio.create_task_group()
         await self._tasks.__aenter__()
         try:
-            if config.admin.listen:  # first: a server that recovers for minutes is alive
+            # Start the admin port first, so that it answers liveness probes during a long recovery.
+            if config.admin.listen:
                 self.admin_url = await self._tasks.start(self._run_admin, credentials)
             await self._tasks.start(self._run)
             self._server_scope.shield = self._is_started = True
@@ -153,8 +155,9 @@ class Node:
         if self._own_shelter is not None:
             self._own_shelter.add(running_task(), is_main=True)
         try:
-            # A cancelled body still leaves in order: its clients, then this server (`stop`). Who is
-            # cancelled while it starts waits for it to end, so it has to be cancelled as well.
+            # After startup this scope is shielded, so a cancelled block can still close its clients
+            # before it stops the server. During startup it is not, because a cancelled caller waits
+            # for this task to end.
             with self._server_scope, self._logging_hangs():
                 await self.server.run(task_status=task_status)
         except Exception as error:
@@ -261,9 +264,10 @@ class Node:
 
 
 async def check_plain_text(config: NodeConfig, *, has_ports: bool = True) -> None:
-    """Raise ConfigError where other machines would reach a server that has no certificates.
+    """Raise ConfigError if a server without TLS would listen on a non-loopback address.
 
-    With `tls.insecure` it warns instead. `has_ports`: for clients and members.
+    With `tls.insecure`, log a warning instead. If `has_ports` is false, the server has no client or
+    peer port, so only the admin port is checked.
     """
     addresses = [config.client_listen or config.member().client_address] if has_ports else []
     if has_ports and not config.is_embedded:

@@ -1,8 +1,9 @@
 """A task that outlives the calls which start and end it, on asyncio and trio.
 
-A cancel scope has to be left by the task that entered it, and every task group holds one. Fixtures,
-lifespans of web frameworks and calls from threads open a thing in one task and close it in another.
-So whatever has task groups inside runs in a `BackgroundTask`, and any task may start and end it.
+A cancel scope must be exited by the task that entered it, and every task group has one. But
+fixtures, the lifespan hooks of web frameworks and calls from threads often open an object in one
+task and close it in another. An object that uses task groups therefore runs them inside a
+`BackgroundTask`, which any task of the event loop may start or wait for.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ def _running_loop() -> object:
 
 
 _RUNNING: set[BackgroundTask] = set()
-"""asyncio itself keeps a task by a weak reference only."""
+"""Keeps running tasks alive, because asyncio holds only weak references to them."""
 
 
 class BackgroundTask:
-    """Runs `function(started)`, which calls `started()` once others may go on.
+    """Runs `function(started)` in a new task. The function calls `started()` once it is ready.
 
-    - `error` is what the function raised, if that is an Exception. None before its end.
+    - `error` is None until the function ends, and then holds any `Exception` that it raised.
     - If asyncio cancels all tasks, `stop()` is called after the application's cleanup, and must
-      make the function return. By default, the function is cancelled then.
+      make the function return. The default `stop` cancels the function.
     """
 
     def __init__(
@@ -51,9 +52,9 @@ class BackgroundTask:
         self._loop: object = None
 
     async def start(self) -> None:
-        """Start it, and wait until it says that it has started; raise what it raised before.
+        """Start the function and wait until it calls `started()`, or raise its error if it fails.
 
-        Cancelled, it cancels the function and waits for its end.
+        If this call is cancelled, it cancels the function and waits for it to end.
         """
         _RUNNING.add(self)
         self._loop = _running_loop()
@@ -73,15 +74,17 @@ class BackgroundTask:
             raise self.error
 
     async def wait_ended(self) -> None:
-        """Wait until the function has returned or raised. Shielded: it is to end by itself.
+        """Wait until the function ends. The caller must already have asked it to stop.
 
-        Raises UsageError in another event loop than that in which it runs.
+        The wait is shielded from cancellation, except inside a callback. Raises UsageError if the
+        function is still running in a different event loop.
         """
         if self._ended.is_set():
             return
         if self._loop is not _running_loop():
             raise UsageError("this was started in another event loop: it has to end there")
-        # A shielded callback that closes its own cluster would wait for itself.
+        # A callback may close its own cluster, which cancels the callback and waits for it. A
+        # shield would turn that into a deadlock.
         with anyio.CancelScope(shield=not IN_CALLBACK.get()):
             await self._ended.wait()
 
@@ -90,7 +93,8 @@ class BackgroundTask:
         try:
             with self._scope:
                 await self._function(self._started.set)
-        except Exception as error:  # noqa: BLE001 - raised where it is waited for
+        # the task that starts or closes this one raises it
+        except Exception as error:  # noqa: BLE001
             self.error = error
         finally:
             _RUNNING.discard(self)

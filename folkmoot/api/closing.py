@@ -1,8 +1,8 @@
-"""The first step of closing a cluster: the code under its grants ends while they are still held.
+"""The first phase of closing a cluster: stop the code that uses grants before releasing them.
 
-    1. tasks that are already cancelled finish their cleanup undisturbed
-    2. the remaining blocks are told to stop, and only their cleanup can acquire
-    3. whatever a cleanup has acquired and still uses is stopped in the same way
+1. Tasks that are already cancelled finish their cleanup undisturbed.
+2. The remaining blocks are told to stop. From now on, only their cleanup can acquire grants.
+3. Code that still uses a grant acquired during that cleanup is stopped in the same way.
 
 The steps together take at most CLEANUP_TIMEOUT_S. The session works normally until then, so a
 final fenced write succeeds, and no successor starts early. Before these steps, the jobs of queue
@@ -35,7 +35,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 
 
 class Closing:
-    """Ends the holders among some requests, and pauses the clients that close with them.
+    """Stops the code that holds any grant in `requests`, and pauses `clients` meanwhile.
 
     Concurrent closes of one cluster share `excluded`, so that they do not wait for each other.
     """
@@ -50,20 +50,28 @@ class Closing:
         self._pause: Pause | None = None
         self._stopping: set[Claim] = set()
         self._excluded = set() if excluded is None else excluded
-        """The tasks and threads that wait in `close()`, and the grants around those calls."""
+        """The tasks and threads that are waiting in `close()`, and the grants that they hold around
+        that call. Waiting for any of these would deadlock.
+        """
 
     def exclude_caller(self) -> None:
-        """Do not wait for the running code, which is about to wait for the close."""
+        """Exempt the caller and its enclosing grants from the close that it is about to await."""
         self._excluded.update((caller(), *ENCLOSING.get()))
 
     async def end_holders(self) -> None:
-        """End the code under the grants. Shielded. The caller must close the session at once."""
+        """Stop the code that holds grants and wait for it, shielded from cancellation.
+
+        The caller must close the session immediately afterwards.
+        """
         async with self.holders_ended():
             pass
 
     @asynccontextmanager
     async def holders_ended(self) -> AsyncIterator[None]:
-        """End the code under the grants, and keep waiters asleep while the block closes clients."""
+        """Stop the code that holds grants, then run the block, which should close the clients.
+
+        Calls whose waiting requests were withdrawn are woken only after the block.
+        """
         try:
             if pools := pools_of(*self._clients):
                 with real_time.move_on_after(None, shield=True):
@@ -86,13 +94,18 @@ class Closing:
             await drain(self._held_while_paused, CLOSE, None)
 
     def _held_while_paused(self) -> list[Claim]:
-        """Pause the clients unless another close or a hand-over has. A hand-over may yet fail."""
+        """Pause the clients if necessary, and return the grants whose holders must stop next.
+
+        Another close or a hand-over may have paused the clients already. Each call checks again,
+        because a hand-over can fail and end its pause.
+        """
         if self._clients and all(client.leaving is None for client in self._clients):
             self._pause = Pause(self._clients, CLOSE)
         held = self._held()
         inside = [one for one in held if one.owner is not None]
         self._stopping.update(filter(_is_paused, held))
-        if self._stopping.isdisjoint(inside):  # what a cleanup acquires is stopped only after it
+        # Grants that were acquired during cleanup are stopped only after the earlier blocks end.
+        if self._stopping.isdisjoint(inside):
             self._stopping = set(held)
         return [one for one in inside if one in self._stopping]
 
@@ -122,10 +135,11 @@ class Closing:
 
 
 def closes(method: F) -> F:
-    """Decorate a cluster's method, so that it does not wait for a cancelled task that calls it.
+    """Decorate a method that closes a cluster, so that it never waits for a cancelled caller.
 
-    `asyncio.shield`, `gather` and `wait_for` run the coroutine in another task, where the caller
-    cannot be seen. A caller that is not cancelled may not await it, and is stopped like any holder.
+    The caller is recorded when the coroutine is created, because `asyncio.shield`, `gather` and
+    `wait_for` can run it in another task. A caller that is not cancelled might never await the
+    coroutine, so it is not recorded here, and can be stopped like any other holder.
     """
 
     @wraps(method)

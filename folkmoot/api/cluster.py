@@ -1,13 +1,14 @@
-"""The cluster as an application sees it: enter it, and ask it for primitives by name.
+"""`Cluster`, through which an application obtains primitives by name.
 
-A thin face over a client and, where the cluster is embedded, the node. `folkmoot/api/opening.py`
-makes one.
+It is a thin wrapper around a client and, if the cluster is embedded, a `Node`. `folkmoot.open`
+(`opening.py`) creates it.
 
     async with folkmoot.open() as cluster:
         async with cluster.lock("nightly").hold(timeout=5) as held: ...
 
-What is asked for by name does no I/O: it may be made before the cluster is entered, and opens with
-its first operation. An exception of the body passes through unchanged, never in a group.
+Creating a proxy does no I/O, so it is allowed before the cluster is entered. The proxy opens its
+resource with its first operation. An exception from the block propagates unchanged, and is never
+wrapped in an exception group.
 """
 
 from __future__ import annotations
@@ -174,7 +175,7 @@ class Cluster:
         config: ClientConfig | None = None,
         client: Client | None = None,
     ) -> None:
-        """`client`: one to use in the place of a new one."""
+        """Create an unstarted cluster. It uses `client` if given, and otherwise creates one."""
         self._addresses = addresses
         self._data_dir = data_dir
         self._shared_dir = shared_path(addresses[0]) if addresses else None
@@ -190,14 +191,14 @@ class Cluster:
 
             self._client.telemetry = OpenTelemetry(span_names=self._client.config.span_names)
         self._background: BackgroundTask | None = None
-        """Where it runs, once it was started."""
+        """The task that runs the client and any embedded server. None until `start`."""
         self._node: Node | None = None
         """The embedded server, while clients can connect to it."""
         self._inherited: Addresses | None = None
-        """What the client from which this one was derived had learned of the cluster."""
+        """In a copy made by `again`, the cluster ID and members that the original had learned."""
         self._closing = Closing(self._client.requests.all, [self._client])
         self._leaving: Waiter[bool]
-        """Done when it is to end: whether in a hurry."""
+        """Resolved when the cluster must close. True means not to reconnect just to close."""
 
     # entering and leaving
 
@@ -253,7 +254,7 @@ class Cluster:
                 raise error
 
     async def __aenter__(self) -> Self:
-        """Start it. Does not wait for the network."""
+        """Start the cluster, without waiting for a connection."""
         return await self.start()
 
     @closes
@@ -263,11 +264,11 @@ class Cluster:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close it; in a hurry where the body was cancelled, or the program is to end."""
+        """Close the cluster. After cancellation or a request to exit, do not reconnect for it."""
         await self._close(hurried=exc is not None and not isinstance(exc, Exception))
 
     async def _run(self, started: Callable[[], None]) -> None:
-        """Run the client, and the node where it is embedded, until `close`."""
+        """Run the client and any embedded server until the cluster is closed."""
         node = None
         async with AsyncExitStack() as stack:
             if path := os.environ.get("FOLKMOOT_HISTORY"):
@@ -285,7 +286,7 @@ class Cluster:
                 if self._shared_dir and self._client.config.session_lifetime == "process":
                     self._client.proofs = SessionProofs(self._shared_dir)
             else:
-                from folkmoot.node import Node  # servers only where one is embedded
+                from folkmoot.node import Node  # lazy: other clients never load the server
 
                 self._data_dir = self._data_dir and data_directory(self._data_dir)
                 if self._data_dir is not None:
@@ -307,13 +308,14 @@ class Cluster:
                 self._client.use([node.client_address], node.transport)
             stack.push(self._log_failure)
             await stack.enter_async_context(self._client)
-            stack.push_async_callback(self._closing.end_holders)  # if this task is cancelled
+            # Stop the holders of grants before the client closes, even if this task is cancelled.
+            stack.push_async_callback(self._closing.end_holders)
             started()
             try:
                 hurried = await self._leaving.wait()
                 await self._closing.end_holders()
                 await self._client.leave(hurried=hurried)
-            except BaseException:  # the node's task group cancels this where its server has stopped
+            except BaseException:  # If the embedded server fails, its task group cancels this task.
                 if node is not None and node.failed is not None:
                     self._client.end(f"the embedded server has stopped: {node.failed}")
                 raise
@@ -327,7 +329,7 @@ class Cluster:
         return await stack.enter_async_context(way)
 
     def _log_failure(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        """Say why the client has ended by itself: only `close` raises it, which may never come."""
+        """Log an error that ended the client. `close` raises it too, but may never be called."""
         if isinstance(error, Exception) and not self._leaving.done:
             self._client.log_error("the client", error)
 
@@ -355,7 +357,8 @@ class Cluster:
 
         tls = with_certificates(self._client.config.tls)
         credentials = credentials_in(tls)
-        if credentials is not None and not tls.token:  # a token that is given as text cannot change
+        # Track renewals of the credentials, except for a literal token, which cannot change.
+        if credentials is not None and not tls.token:
             token, renewal = ClientToken(tls), self._client.core.connector.renewal
             renewal.follow(lambda: Credential(token.current(), credentials.ends_at))
         return TcpTransport(credentials=credentials)
@@ -1093,7 +1096,7 @@ class Cluster:
         return copy
 
     def _learned(self) -> Addresses | None:
-        """Return what a derived client should inherit, or None if it should start from the URL.
+        """Return the cluster ID and members for a copy to inherit, or None to rely on the URL.
 
         A closed client passes on its knowledge only if the URL is outdated. Otherwise the URL is
         the better guide, because the cluster may since have been restored under a new ID.
@@ -1101,7 +1104,7 @@ class Cluster:
         core = self._client.core
         known = core.connector.addresses.cluster
         if self._shared_dir or not known.id or set(known.given) != set(self._addresses or ()):
-            return self._inherited  # no server of the URL has served this client
+            return self._inherited  # this client has learned nothing from the URL's servers
         if core.state is ConnectionState.CLOSED and not (known.outdated or known.has_moved):
             return None
         return core.connector.addresses
@@ -1155,11 +1158,13 @@ class Cluster:
         row, _ = await directory.query(Directory.find, name, timeout=left.seconds())
         if row is None:
             return False
-        with suppress(ResourceDeleted):  # by another, or because nobody used it any more
+        # Another client may delete the resource first, or the cluster may remove it as unused.
+        with suppress(ResourceDeleted):
             while ahead := await directory.command(
                 Directory.delete, row[1], timeout=left.seconds()
             ):
-                # Its tokens are ahead of the log: let that catch up, by commands that do nothing.
+                # The resource's fencing tokens are ahead of the log index, so a new resource could
+                # repeat them. Advance the log with commands that do nothing, and try again.
                 for _ in range(min(ahead - 1, 100, self._client.config.outbox_max // 2)):
                     directory.send(Directory.choice_over, 0).abandon()
         return True
@@ -1389,21 +1394,25 @@ class Cluster:
         return explanation(name, await self._ask("explain", name, timeout=timeout))
 
     async def _ask(self, question: str, *args: object, timeout: Duration | None) -> dict[str, Any]:
-        """Ask the connected server what changes nothing."""
+        """Send a read-only admin request to the connected server, retrying temporary errors."""
         client = self._client
         left = Deadline(client.default_timeout_s if timeout is None else timeout)
         retry = Retry(client, left, is_established=False)
         return dict(await retry.run(lambda: client.admin(question, *args, timeout=left.seconds())))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Another process gets what describes it, and opens a session of its own."""
+        """Pickle the addresses and settings. The unpickled copy opens its own session."""
         if self._addresses is None:
             raise UsageError(f"{self!r} is in this process, and cannot be sent to another one")
         return _described, self._description()
 
     def _description(self) -> tuple[object, ...]:
-        """Return the arguments of `_described`. Equal ones give interchangeable clients."""
-        machines = self._machines if self._shared_dir else ()  # it may have to start the server
+        """Return the arguments from which `_described` rebuilds this cluster.
+
+        Clusters with equal descriptions are interchangeable.
+        """
+        # A client of `shared://` needs the machines, because it may have to start the server.
+        machines = self._machines if self._shared_dir else ()
         return tuple(self._addresses or ()), self._client.config, machines
 
     def __repr__(self) -> str:
@@ -1415,7 +1424,7 @@ class Cluster:
 
 
 def _bound(resource: ResourceHandle, codec: object) -> Any:
-    """Return the `codec=` for a proxy that keeps and follows the resource's record."""
+    """Wrap a `codec=` argument so that the proxy sets and follows the resource's recorded codec."""
     return ResourceCodec(resource.target, codec)
 
 

@@ -1,9 +1,10 @@
-"""Grants of leases that no client keeps track of, named by a string. The HTTP gateway uses them.
+"""Grants that belong to a lease and are identified by a string, for the stateless HTTP gateway.
 
-The string holds the lease's ID and the grant's token, so any client can act on the grant. Nothing
-here acquires, and each command names the token, so a stale ID cannot affect a later grant.
+No client tracks such a grant. Its ID contains the lease's ID and the fencing token, so any client
+can act on it. This module never acquires a grant, and its commands are fenced with that token, so a
+stale ID cannot affect a later grant.
 
-A grant may *own* its lease. The lease then ends with the grant.
+A grant *owns* its lease if the lease was created just for it. The lease then ends with the grant.
 """
 
 from __future__ import annotations
@@ -70,19 +71,23 @@ _NOT_HELD = "the grant has expired, was released or broken, or belongs to anothe
 
 
 class _Record(NamedTuple):
-    """What an ID holds. Gateways of different releases share it, so only append fields."""
+    """The fields encoded in a grant's ID. Gateways of other releases read them, so only append."""
 
     type_name: str
     name: str
     lease_id: str
     ttl_ms: int
-    """The default renewal if the grant owns its lease, otherwise 0."""
+    """The default TTL for renewals if the grant owns its lease, otherwise 0."""
     resource_id: int = 0
     token: int = 0
     request: int = 0
     attempt: int = 0
     permits: int = 0
-    """Callers share a client's handles, so one without a size could decide that of a semaphore."""
+    """The semaphore's configured number of permits, or 0.
+
+    Callers share a client's resource handles. A handle that was opened without this number could
+    create the semaphore with the default size for all of them.
+    """
     codec: str = ""
     service: str = ""
     address: str = ""
@@ -101,7 +106,7 @@ class _Record(NamedTuple):
 
     @classmethod
     def decode(cls, text: str) -> _Record:
-        """Raise NotHeld unless `encode` can have returned the text."""
+        """Parse a grant's ID. Raises NotHeld if it is malformed."""
         with suppress(ValueError, TypeError):
             raw = base64.urlsafe_b64decode(text.removeprefix(_PREFIX) + "==")
             checksum, data = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
@@ -120,7 +125,10 @@ def _checksum(data: bytes) -> bytes:
 
 
 class DetachedGrant:
-    """A lock or permits. Each operation raises NotHeld if the grant has ended."""
+    """A lease's grant on a lock or semaphore, and the base class for other kinds of grant.
+
+    Each operation raises NotHeld if the grant has ended.
+    """
 
     def __init__(self, cluster: Cluster, lease: Lease, record: _Record) -> None:
         self.lease = lease
@@ -134,7 +142,7 @@ class DetachedGrant:
 
     @property
     def ttl(self) -> float | None:
-        """The seconds that it was requested for, or None if it does not own its lease."""
+        """The TTL in seconds requested with the grant, or None if it does not own its lease."""
         return self._record.ttl_ms / 1000 or None
 
     async def renew(self, ttl: float | None) -> None:
@@ -161,7 +169,7 @@ class DetachedGrant:
                 )
 
     def finished(self) -> None:
-        """End the lease that it owns, now that a command has ended the grant."""
+        """Revoke the lease if the grant owns it. Call this after a command has ended the grant."""
         if self.ttl is not None:
             revoke_nowait(self._cluster, self.lease)
 
@@ -176,7 +184,7 @@ class DetachedGrant:
         return self._cluster.client.resource(record.name, record.type_name, config=config)
 
     async def _confirm(self) -> None:
-        """Raise NotHeld for a loss that the fence does not show."""
+        """Before a renewal, let a subclass raise NotHeld for a loss that fencing cannot detect."""
 
     async def _command(self, operation: Callable[..., Any], *args: object) -> Any:
         with _losses():
@@ -191,7 +199,7 @@ class DetachedGrant:
 
 
 class DetachedTerm(DetachedGrant):
-    """A leadership."""
+    """A lease's leadership of an election."""
 
     async def proclaim(self, value: object) -> int:
         """Publish a new value for the leader. Return the revision."""
@@ -202,12 +210,13 @@ class DetachedTerm(DetachedGrant):
         return revision
 
     async def _confirm(self) -> None:
-        # A term has no TTL to add to. The command only fails if the leader was asked to step down.
+        # This command serves only as a check, because a term has no TTL to extend. It fails if the
+        # leader has been asked to step down.
         await self._command(HeldMachine.folkmoot_add_ttl, self._record.token, 1)
 
 
 class DetachedTask(DetachedGrant):
-    """A queue item."""
+    """A queue job that was delivered to a lease."""
 
     @property
     def token(self) -> int:
@@ -273,7 +282,10 @@ def detach(
     permits: int = 0,
     codec: str | None = None,
 ) -> DetachedGrant:
-    """Make the client forget a lease's grant, which stays held. With `ttl`, it owns the lease."""
+    """Stop tracking a lease's grant in this client, without releasing it.
+
+    Pass `ttl` if the lease was created just for this grant, and should end with it.
+    """
     claim = claim_of(grant)
     assert isinstance(claim, LeaseClaim), f"{grant!r} does not belong to a lease"
     claim.apply(Input.DETACH)
@@ -303,21 +315,24 @@ async def grant_by_id(cluster: Cluster, grant_id: str) -> DetachedGrant:
     try:
         lease = await lease_by_id(cluster, record.lease_id)
     except UsageError as error:
-        if type(error) is not UsageError:  # the client is closed
+        if type(error) is not UsageError:  # a subclass, such as ClosedError, is not about the ID
             raise
         raise NotHeld(_NOT_HELD) from None
     return _CLASSES[record.type_name](cluster, lease, record)
 
 
 async def lease_by_id(cluster: Cluster, lease_id: str) -> Lease:
-    """Return a lease without the log entry by which `find_lease()` asks whether it lives."""
+    """Return a `Lease` without checking that it exists, which costs `find_lease()` a log entry."""
     lease = Lease(cluster.client, lease_id)
     await require_leases(cluster.client, Deadline(cluster.client.default_timeout_s))
     return lease
 
 
 async def keep_renewing(cluster: Cluster, lease: Lease, ttl_s: float) -> None:
-    """Renew a waiter's lease until it or the client ends, which the waiting request reports."""
+    """Keep renewing a lease while a request waits for a grant under it.
+
+    If the lease or client ends, this returns silently, because the waiting request gets the error.
+    """
     retry = BackgroundRetry(cluster.client, f"lease {lease.number} cannot be renewed")
     with suppress(FolkmootError):
         while lease.remaining:
@@ -327,7 +342,9 @@ async def keep_renewing(cluster: Cluster, lease: Lease, ttl_s: float) -> None:
 
 
 def revoke_nowait(cluster: Cluster, lease: Lease) -> None:
-    """Revoke a lease after the commands issued so far. If that fails, it expires."""
+    """Revoke a lease in the background, after earlier commands. If that fails, the lease
+    expires.
+    """
     client = cluster.client
     scope = state_of(lease, client).scope()
     Undo(client.directory, Directory.close_lease.__name__, (), scope).issue()
@@ -336,7 +353,9 @@ def revoke_nowait(cluster: Cluster, lease: Lease) -> None:
 def is_loss(error: BaseException) -> bool:
     """Whether the error of a command on a grant means that the caller does not hold it."""
     if isinstance(error, PermissionDenied):
-        return not error.data  # a missing right has data, and a lease of another identity has none
+        # The error has `data` if a permission is missing, but not if the lease belongs to another
+        # identity. Only the second case means that the caller does not hold the grant.
+        return not error.data
     return isinstance(error, NotHeld | Fenced | LeaseLost | ResourceDeleted | ResourceTypeError)
 
 

@@ -1,7 +1,7 @@
-"""Why a grant was lost, and what else has happened to a resource lately, in words.
+"""Readable reports of a resource's recent events, such as why a grant was lost.
 
-The servers take it down as they apply the log (core/state/journal.py). Here it becomes sentences,
-for `Cluster.explain` and `folkmoot explain`.
+Each server records the events as it applies the log (core/state/journal.py). This module turns
+those records into sentences for `Cluster.explain` and `folkmoot explain`.
 """
 
 from __future__ import annotations
@@ -35,11 +35,14 @@ _LEASE_ENDS = {
 _OF_SCHEDULES = {"granted": "started a run", "released": "ended its run"}
 _OF_QUEUES = ("returned", "dead-lettered", "retried", "discarded")
 _LATELY = 0.7
-"""Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
+"""The fraction of the session timeout that separates a normal close from an abandoned session.
+
+A healthy client is never silent for this long. A client that gives up its session has been.
+"""
 _UNDATED_S = 10**8
-"""A time below this is no time of day: simulations and 0.1.0 count from the cluster's start."""
+"""Smaller times are not Unix timestamps: simulations and 0.1.0 count from the cluster's start."""
 NAMED_MAX = 60
-"""Characters of a client's name in a sentence."""
+"""Maximum length of a client's name in a report. Longer names are truncated."""
 
 
 @lazy_attrs.frozen
@@ -74,7 +77,7 @@ class LostSession:
 
     @classmethod
     def of(cls, fields: list[Any]) -> Self:
-        """Return what a server says of one."""
+        """Create an instance from a session's row in a server's response."""
         number, client, origin, timeout_ms, last_seen, ended_at, why, reports = fields
         return cls(
             *(number, client, origin, timeout_ms / 1000, last_seen / 1000, ended_at / 1000, why),
@@ -88,7 +91,8 @@ class LostSession:
         if names_lease(self.client, self.id):
             expired = f"the lease expired {silent_s:.1f} s after it was created or last renewed"
             return _LEASE_ENDS.get(self.why, f"{expired} (its TTL is {self.timeout:.10g} s)")
-        # Who closes in order was heard of lately; who was given up closes it once he can.
+        # A client that had to give up its session also closes it, once it can reconnect. A normal
+        # close differs in that the servers had heard from the client recently.
         if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
             return "it closed its session, which released all its grants"
         if self.why == "unread":
@@ -113,7 +117,7 @@ class LostSession:
         return f"{heard} {limit}. {self._cause(own)}"
 
     def _cause(self, own: Report | None) -> str:
-        """Say what was behind it, as far as anybody knows."""
+        """Return the likely cause of the session's loss. `own` is the client's report, if any."""
         if own is not None and own.what == STOOD_STILL:
             stood = f"Its process was paused for {own.duration:.1f} s"
             return f"{stood}: it was stopped, its host slept, or its event loop was blocked"
@@ -200,14 +204,14 @@ class Explanation:
 
 
 def clock(time: float) -> str:
-    """Return a time as people here read it."""
+    """Format a timestamp in the local time zone, or as plain seconds if it is not a Unix time."""
     if time < _UNDATED_S:
         return f"(undated, at {time:.3f} s)".ljust(23)
     return datetime.fromtimestamp(time).astimezone().strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
 
 
 def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
-    """Put into words what a server has answered to `explain`."""
+    """Build an `Explanation` from a server's response to the `explain` request."""
     sessions = {fields[0]: LostSession.of(fields) for fields in told["sessions"]}
     held = {fields[3] for fields in told["happenings"] if fields[2] == "lost"}
     discards = {fields[1] for fields in told["happenings"] if fields[2] == "discarded"}
@@ -215,14 +219,16 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
         _happening(fields, sessions, told["type"])
         for fields in told["happenings"]
         if fields[2] != "left" or fields[3] not in held
-        if fields[2] != BULK_DELETION or fields[1] not in discards  # one event is enough
+        # A queue's `discard` can record both kinds of event. Show only one.
+        if fields[2] != BULK_DELETION or fields[1] not in discards
     ]
     found += _leaders(told["leaders"])
     return Explanation(
         name,
         told["type"],
         told["since"] / 1000,
-        tuple(sorted(found, key=lambda one: one.index)),  # stable: one entry may do several things
+        # The sort is stable, so the events of one log entry keep their order.
+        tuple(sorted(found, key=lambda one: one.index)),
         tuple(sessions.values()),
     )
 
@@ -240,7 +246,7 @@ def _happening(fields: list[Any], sessions: Mapping[int, LostSession], kind: str
     text = _sentence(what, who, token, waited_ms / 1000, why, _short(by))
     if kind == "schedule" and what in _OF_SCHEDULES:
         text = f"{who} {_OF_SCHEDULES[what]} (token {token})"
-    elif what == BULK_DELETION:  # a deletion has its count in place of the wait
+    elif what == BULK_DELETION:  # for a deletion, `waited_ms` holds the number of entries
         text = f"{who or 'its machine'} deleted {_entries(waited_ms)} with {why} (index {index})"
     elif what == "deleted" and waited_ms:
         text += f", with {_entries(waited_ms)} (index {index})"

@@ -5,8 +5,8 @@
     3. the new process presents the offer, and one entry transfers the grants with new tokens
     4. its tasks acquire them as usual, without waiting
 
-An offer has the form SESSION-SECRET. If it includes the session that a blocking cluster has for its
-mutexes, a second such part follows a dot.
+An offer has the form SESSION-SECRET. A blocking cluster can have a separate session for its
+mutexes. If that session is offered too, a dot and a second SESSION-SECRET follow.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class HandOver:
             )
 
     def _stopped(self) -> list[Claim]:
-        """Return the claims that were reserved for the heir, or for their lease."""
+        """Return the stopped claims that stay reserved for the next process or for a lease."""
         stopped = [one for one in self._pause.held if one.ending is not None]
         return [one for one in stopped if one.kind.outlives_its_client or one.scope is not None]
 
@@ -125,8 +125,10 @@ class HandOver:
         kept = [one for one in self._stopped() if one.client is client and one.state is State.KEPT]
         ids = sorted({one.resource.resource_id for one in kept if one.scope is None})
         digest = hashlib.sha256(secret).digest()
-        client.leave_all_but(set(ids))  # as the offer does
-        client.core.reads.repeat()  # those under way may be answered behind it
+        client.leave_all_but(set(ids))  # the offer closes the other resources on the servers
+        # Resend the reads in flight, which could otherwise be answered after the offer has closed
+        # their resources.
+        client.core.reads.repeat()
         call = client.directory.send(Directory.offer, digest, self._within_ms, ids)
         await call.wait(self._timeout_s)
         if call.session_id != session_id:
@@ -177,7 +179,8 @@ def parse_offer(offer: str) -> list[tuple[int, bytes]]:
     """Return the ID and secret of each session in an offer."""
     parts = [_OFFER.fullmatch(part) for part in str(offer).strip().split(".", 1)]
     if not all(parts):
-        shown = re.sub(r"[0-9a-fA-F]{12,}", "...", repr(offer))  # it may be most of a secret
+        # A malformed offer may still contain most of its secret, so keep that out of the message.
+        shown = re.sub(r"[0-9a-fA-F]{12,}", "...", repr(offer))
         raise UsageError(f"take_over({shown:.80}): pass the offer string from hand_over()")
     return [(int(part[1]), bytes.fromhex(part[2])) for part in parts if part]
 

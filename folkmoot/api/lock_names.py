@@ -15,7 +15,7 @@ from folkmoot.core.types import Duration
 L = TypeVar("L")
 Key = str | Callable[..., object]
 Choice = Callable[[tuple[object, ...], Mapping[str, object]], L]
-"""Takes a call's positional and keyword arguments."""
+"""A function from a call's positional and keyword arguments to its lock, or to its lock's key."""
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 
@@ -23,7 +23,10 @@ _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 def lock_chooser(
     lock_named: Callable[[str], L], name: str, key: Key | None
 ) -> Callable[[Callable[..., Any]], Choice[L]]:
-    """Check the decorator's arguments, and return what finds the locks for a function's calls."""
+    """Validate the arguments of `exclusive`, and return a factory of lock selectors.
+
+    The factory takes the decorated function. Its result maps the arguments of a call to a lock.
+    """
     lock = lock_named(name)
     if key is None:
         return lambda _function: lambda _args, _options: lock
@@ -73,7 +76,10 @@ class _CheckingFormatter(Formatter):
 
 
 def _checked(value: object) -> object:
-    """Refuse a value whose text differs between processes, which would take different locks."""
+    """Return a key's value, or raise UsageError if its text can differ between processes.
+
+    The processes would otherwise take different locks for the same key.
+    """
     is_unordered = isinstance(value, set | frozenset)
     if is_unordered or (not isinstance(value, str) and _ADDRESS.search(str(value))):
         raise UsageError(

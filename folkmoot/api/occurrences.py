@@ -32,11 +32,13 @@ _WEEKDAYS = {
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_S = 24 * 3600
 _SEARCH_S = 51 * 366 * _DAY_S
-"""Ends the search for an expression that matches only times that the clock skips."""
+"""How far to search for an occurrence. Without a limit, the search would never end for a cron
+expression that matches only times skipped by daylight saving.
+"""
 
 
 class _Clock:
-    """The time of day; in a simulation, its own."""
+    """The wall clock or, in a simulation, the virtual clock."""
 
     @staticmethod
     def now() -> float:
@@ -46,7 +48,7 @@ class _Clock:
 
 
 class Every(_Clock):
-    """Every so many seconds: all processes mean the same moments."""
+    """Occurrences at multiples of an interval since the Unix epoch, so all processes agree."""
 
     def __init__(self, interval: Duration) -> None:
         self._interval_s = seconds(interval, "every")
@@ -69,8 +71,9 @@ class Cron(_Clock):
     whenever the clock shows a matching time. Otherwise a repeated time is due only once, and a
     skipped one in the first minute after the change.
 
-    cronsim only matches *readings* of the local clock, expressed as if they were UTC. Given a zone,
-    it applies that rule only to five fields, and can loop forever at a change.
+    The cronsim library is used only to match *readings*: local clock times, expressed as if they
+    were UTC. This class converts them to timestamps. If cronsim is given a time zone, it applies
+    Debian's rule only to five-field expressions, and can loop forever at a clock change.
 
     Other releases unpickle this class, so its attributes must keep their meaning.
     """
@@ -83,7 +86,8 @@ class Cron(_Clock):
         expression = _MACROS.get(expression.strip().lower(), expression)
         self._expression = _standard(expression)
         try:
-            timezone = getattr(timezone, "zone", None) or timezone  # pytz's offsets are fixed
+            # Use a pytz zone by name, because a pytz object has a fixed UTC offset.
+            timezone = getattr(timezone, "zone", None) or timezone
             if not isinstance(timezone, tzinfo):
                 timezone = UTC if timezone == "UTC" else ZoneInfo(timezone)
             self._zone = timezone
@@ -96,7 +100,7 @@ class Cron(_Clock):
                 "such as '0 3 * * *'"
             ) from error
         self._make = CronSim
-        self.after(0)  # refuse now what is never due, not when the schedule runs
+        self.after(0)  # reject an expression that is never due, before the schedule runs
 
     def after(self, moment: float) -> float:
         """Return the first occurrence after a moment."""
@@ -120,14 +124,16 @@ class Cron(_Clock):
             minutes = [self._first_reaching(reading)] if is_fixed else self._showing(reading)
             found = [(at + s - start) * direction for at in minutes for s in _seconds(second)]
             distances += [distance for distance in found if distance >= 0]
-            if found and min(found) >= 0:  # otherwise, in a repeated hour, the next may be nearer
+            # Stop once a match lies entirely on the searched side of `start`. Until then, the next
+            # match may be nearer, because an hour repeats when the clocks go back.
+            if found and min(found) >= 0:
                 break
         if not distances:
             raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")
         return float(start + min(distances) * direction)
 
     def _first_reaching(self, reading: int) -> int:
-        """Return the timestamp at which the clock first shows or passes a reading."""
+        """Return the timestamp at which the local clock first shows or jumps past `reading`."""
         if moments := self._showing(reading):
             return min(moments)
         offsets = self._offsets_near(reading)
@@ -135,7 +141,10 @@ class Cron(_Clock):
         return minutes.start + 60 * bisect_left(minutes, max(offsets), key=self._offset)
 
     def _showing(self, reading: int) -> list[int]:
-        """Return the timestamps at which the clock shows a reading: none, one or two."""
+        """Return the timestamps at which the local clock shows `reading`.
+
+        There is normally one, but a clock change can skip a time or repeat it.
+        """
         offsets = self._offsets_near(reading)
         return [reading - offset for offset in offsets if self._offset(reading - offset) == offset]
 

@@ -1,7 +1,7 @@
-"""`folkmoot.open`: it decides which cluster is meant.
+"""`folkmoot.open`, which turns a URL, arguments and environment variables into a `Cluster`.
 
-Nothing given is one in this process and its memory, a path one durable node, `folkmoot://a,b,c` the
-servers there. All give the same `Cluster`.
+The URL selects remote servers, a shared directory, or an embedded server on disk or in memory (see
+`url.py`). The `Cluster` has the same API in each case.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def open(
         _check_explicit(url, config, uses_tls=uses_tls)
     else:
         _check_tls(url, config)
-    if url != MEMORY:  # in tests, it stands in for any other URL
+    if url != MEMORY:  # tests substitute memory:// for any URL, and keep the other arguments
         _report_unused(url, directory, bool(tls or token), session_lifetime, count_downtime)
     if is_ambiguous(url):
         logger.warning(
@@ -181,7 +181,10 @@ def _report_unused(
     session_lifetime: str | None,
     count_downtime: bool | None,
 ) -> None:
-    """Warn of arguments for another kind of URL. Settings are exempt: they serve many programs."""
+    """Warn about arguments of `open()` that have no effect with this kind of URL.
+
+    Values from the configuration are not reported, because several programs may share them.
+    """
     shared = shared_path(str(url))
     root = shared or directory
     if has_credentials and root:
@@ -198,7 +201,10 @@ def _report_unused(
 
 
 def _has_variables() -> bool:
-    """Whether the settings parser, which is slow to import, has anything to read."""
+    """Return whether any FOLKMOOT_* variable other than the URL is set.
+
+    If not, the caller can skip the settings parser, which is slow to import.
+    """
     return any(one.startswith("FOLKMOOT_") and one != URL_VARIABLE for one in os.environ)
 
 
@@ -228,7 +234,7 @@ def _check_tls(url: object, config: ClientConfig) -> None:
 
 
 def _check_explicit(url: object, config: ClientConfig, *, uses_tls: bool) -> None:
-    """Check a program's own `config=`, and report the variables that it hides."""
+    """Validate an explicit `config=`, and warn about environment variables that it overrides."""
     from folkmoot.settings import client_environment
 
     hidden = client_environment.hidden_variables(config, uses_tls=uses_tls)
@@ -244,11 +250,11 @@ def _check_explicit(url: object, config: ClientConfig, *, uses_tls: bool) -> Non
 
 @cache
 def _warn_of_memory() -> None:
-    """Say, once per process, that the program was not told where the cluster is."""
+    """Warn, once per process, that no URL is set and the cluster is therefore in memory."""
     text = (
         f"{URL_VARIABLE} is not set and open() has no URL, so this cluster is in memory and its "
         f"locks exclude no other process. Use 'shared://./data' to share them between the "
         f"processes of this machine, or pass {MEMORY!r} if a private cluster is intended"
     )
     logger.warning(text, extra={"folkmoot_event": "memory"})
-    warn(text, RuntimeWarning)  # the log level may hide the record
+    warn(text, RuntimeWarning)  # in case the logging configuration hides the message

@@ -1,7 +1,8 @@
 """Relative paths given to `open()`, which keep their meaning if the working directory changes.
 
-Earlier releases resolved them at first use. A program that changes directory in between may have
-its files at that second location, so they are still found there.
+A path is made absolute in `open()`, but earlier releases did that at first use. A program that
+changes directory in between may therefore have its files under the new working directory. That
+location is used, with a warning, if only it has the files.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class _Anchored(str):
 
 
 def anchored(path: str) -> str:
-    """Return a path that does not depend on the working directory, if there is one."""
+    """Make a relative path absolute, unless it is empty or the working directory was deleted."""
     if path and not os.path.isabs(path):
         with suppress(FileNotFoundError):  # the working directory was deleted
             found = _Anchored(Path(path).absolute())
@@ -39,12 +40,12 @@ def as_given(path: str) -> str:
 
 
 def data_directory(path: str) -> str:
-    """Return the data directory to use for a result of `anchored`, at first use."""
+    """Resolve a data directory at first use, allowing for a changed working directory."""
     return _choose(path, MANIFEST, "data")
 
 
 def with_certificates(tls: TlsConfig) -> TlsConfig:
-    """Return the TLS settings to use if their directory is a result of `anchored`, at first use."""
+    """Resolve `tls.directory` at first use, allowing for a changed working directory."""
     return attrs.evolve(tls, directory=_choose(tls.directory, "ca.crt", "certificates"))
 
 

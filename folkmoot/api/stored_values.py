@@ -39,12 +39,12 @@ class AmbiguousCodec(UsageError):
 
 @lazy_attrs.frozen
 class StoredInfo:
-    """An existing resource."""
+    """The ID, type and codec of an existing resource."""
 
     id: int
     type_name: str
     codec: str | None
-    """The record: "msgpack", "json", "bytes", "custom", or None if there is none."""
+    """The resource's codec: "msgpack", "json", "bytes", "custom", or None if it is unknown."""
 
 
 async def describe_stored(
@@ -55,7 +55,7 @@ async def describe_stored(
     deadline = Deadline(timeout)
     try:
         row, _ = await client.directory.query("find_codec", name, timeout=deadline.seconds())
-    except BadCommand:  # an older server, which has no records
+    except BadCommand:  # a server of an older release does not record codecs
         row, _ = await client.directory.query("find", name, timeout=deadline.seconds())
         row = row and [row[1], row[2], ""]
     return StoredInfo(row[0], row[1], row[2] or _FIXED_CODECS.get(row[1])) if row else None
@@ -64,7 +64,7 @@ async def describe_stored(
 async def record_codec(
     client: Client, name: str, codec: str | None, *, timeout: Duration | None = None
 ) -> None:
-    """Set the record of an existing resource, or remove it with None. No value is converted."""
+    """Set an existing resource's recorded codec, or clear it with None. No value is converted."""
     if codec not in (None, *BUILT_IN_CODECS, CUSTOM_CODEC):
         raise UsageError(f'codec={codec!r}: expected "msgpack", "json", "bytes", "custom" or None')
     deadline = Deadline(timeout)
@@ -122,7 +122,8 @@ def choose_codec(
 ) -> StoredCodec:
     """Return the explicit codec, else the recorded one, else the one that the samples identify.
 
-    Without samples, that is msgpack. Raises AmbiguousCodec, which names `option`.
+    If there are no samples either, the codec is msgpack. Raises AmbiguousCodec if the samples fit
+    msgpack and JSON equally well; its message tells the user to pass `option`.
     """
     if explicit and explicit not in BUILT_IN_CODECS:
         raise UsageError(f"{option} is {explicit!r}: expected msgpack, json or bytes")

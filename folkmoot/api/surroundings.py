@@ -1,4 +1,4 @@
-"""What a test can substitute: the network and randomness, or the servers themselves."""
+"""Hooks through which tests replace a cluster's network and randomness, or its servers."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from folkmoot.transport.link import Transport
 
 @lazy_attrs.frozen
 class Surroundings:
-    """What a cluster that is opened there uses instead of the real network and real chance."""
+    """The network and random number generator for clusters that are opened in a simulation."""
 
     transport: Callable[[], AbstractAsyncContextManager[Transport]]
     random: Random
     clients: list[Client] = attrs.field(factory=list)
-    """Those that were opened there."""
+    """The clients that were created with these surroundings."""
     run_id: bytes = b""
-    """Tells two runs of one seed apart in a history: their clusters have the same id."""
+    """Distinguishes runs in a recorded history, since runs with one seed have one cluster ID."""
 
 
 SURROUNDINGS: ContextVar[Surroundings | None] = ContextVar("folkmoot_surroundings", default=None)
-"""Those of a simulation (`folkmoot.testing`)."""
+"""The surroundings that a simulation (`folkmoot.testing`) has set, or None outside a simulation."""
 
 
 @lazy_attrs.define
@@ -41,11 +41,16 @@ class Redirection:
     started: WeakSet[Any] = attrs.field(factory=WeakSet)
     """Every `Cluster` that has started, whether or not it was redirected."""
     stand_in: Callable[[Any], Awaitable[str | None]] | None = None
-    """With `folkmoot_isolate`, finds the server for a `Cluster` while there is no `address`."""
+    """With `folkmoot_isolate`, returns a test server for a `Cluster` while `address` is None."""
     test_stores: set[str] = attrs.field(factory=set)
-    """The addresses and directories that are meant for tests, and need no stand-in."""
+    """The addresses and directories that already belong to tests, so isolation leaves them
+    alone.
+    """
     received: dict[tuple[str, ...], str | None] = attrs.field(factory=dict)
-    """The result of `address_for`, by addresses, for clusters that an isolated process has sent."""
+    """The redirections that arrived with clusters pickled by an isolated test process.
+
+    Maps a cluster's configured addresses to the result that `address_for` must return.
+    """
 
     @property
     def is_active(self) -> bool:
@@ -67,4 +72,7 @@ class Redirection:
 
 
 REDIRECTION = Redirection()
-"""Not a context variable: test clients run the application in threads of their own."""
+"""The process-wide redirection.
+
+It is not a context variable, because web test clients run the application in their own threads.
+"""

@@ -1,16 +1,15 @@
-"""Transactions: commands to any resources that are all done, or none of them.
+"""The client side of transactions, which apply commands to several resources atomically.
 
-The cluster's half is `core/state/applying/transactions.py`. Here each operation is a proxy's
-ordinary method. It begins when the transaction ends, up to its command, and goes on with the
-answer:
+The server side is `core/state/applying/transactions.py`. Each operation is an ordinary method of a
+proxy, whose coroutine the transaction drives by hand:
 
-    1. `do` notes a method and a copy of its arguments
-    2. the body has ended: each method runs up to where it waits, and its command is collected
-    3. all commands leave in one frame, and their answers come
-    4. each method goes on, decodes its answer, and returns: that is its outcome's value
+1. `do` records the method and a copy of its arguments.
+2. When the block ends, each method runs until it awaits its command, which is collected, not sent.
+3. All the commands are sent in one frame, and the transaction waits for their responses.
+4. Each method resumes and decodes its response. Its return value becomes `Outcome.value`.
 
-Steps 2 to 4 repeat if a comparison failed only on its encoding
-(`primitives/values/comparisons.py`).
+Steps 2 to 4 repeat if a value was not in the resource's recorded codec, or if a comparison failed
+only because equal values were encoded differently (`primitives/values/comparisons.py`).
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 _OWNERS = (Proxy, Grant, ResourceHandle, Delivery, Consumer)
-"""Whose methods can be a part of a transaction."""
+"""The classes whose methods can be passed to `Transaction.do`."""
 _UNCHANGING = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -80,14 +79,17 @@ class Outcome(Generic[R]):
 
 
 _Step = tuple[Outcome[Any], Callable[..., Any], tuple[object, ...], Mapping[str, object]]
-"""An operation that has not begun: its outcome, and what is to be called with what."""
+"""An operation that has not started: its outcome, method, and positional and keyword arguments."""
 _Begun = list[tuple[Outcome[Any], Coroutine[Any, Any, Any]]]
-"""Operations that wait for the answers to their commands."""
+"""Operations that have issued their commands, each as its outcome and suspended coroutine."""
 
 
 @types.coroutine
 def _finish(begun: _Begun) -> Generator[Any, None, None]:
-    """Let each go on with its answer. (`await` refuses a coroutine that has run for a while.)"""
+    """Resume each suspended operation, and store its result or error in its outcome.
+
+    This uses `yield from`, because `await` rejects a coroutine that is already suspended.
+    """
     for outcome, rest in begun:
         try:
             outcome._found = ((yield from rest.__await__()),)  # noqa: SLF001 - of this module
@@ -96,7 +98,10 @@ def _finish(begun: _Begun) -> Generator[Any, None, None]:
 
 
 class _Later(Waiter[Any]):
-    """Waits outside of any event loop, until somebody lets it go on, who has the answer by then."""
+    """A waiter that first yields to the transaction instead of the event loop.
+
+    The transaction resumes it once the response has arrived.
+    """
 
     __slots__ = ()
 
@@ -173,7 +178,8 @@ class Transaction:
             return self.do(operation.func, *operation.args, *args, **(operation.keywords | options))
         method: Any = operation
         owner = getattr(method, "__self__", None)
-        # Of any other function only the first command would be a part of the transaction.
+        # Accept only the primitives' own methods. Any other function might issue several commands,
+        # and only the first would be part of the transaction.
         if not isinstance(owner, _OWNERS):
             raise self._not_a_method(operation)
         if not self._owns(owner):
@@ -198,7 +204,9 @@ class Transaction:
             grant: A lock grant, leadership term or queue task.
         """
         for one in grant.values() if isinstance(grant, Mapping) else [grant]:
-            kind: type = type(one)  # a named tuple is a description of a grant, not the grant
+            # Test the exact type: a plain tuple is a fence, but a named tuple only describes a
+            # grant.
+            kind: type = type(one)
             if not (kind is tuple or hasattr(one, "fence")):
                 raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
             check = self._client.directory.command
@@ -249,7 +257,7 @@ class Transaction:
                 await self._commit()
 
     async def _commit(self) -> None:
-        """Send all, and wait. Raises what the operation raises that was refused."""
+        """Send the operations and wait for the result. If one is rejected, raise its error."""
         deadline, comparisons = Deadline(self._timeout), Comparisons()
         calls, refused = await self._attempt(comparisons, self._timeout)
         while refused is not None:
@@ -286,7 +294,7 @@ class Transaction:
                         )
                     begun.append((outcome, rest))
                     try:
-                        rest.send(None)  # up to where it waits for the answer to its command
+                        rest.send(None)  # run until the method awaits its command's response
                     except StopIteration:
                         raise UsageError(
                             f"{outcome!r} sends no command: call it outside the transaction"
@@ -296,7 +304,9 @@ class Transaction:
                             f"{outcome!r} is not a single command: call it outside the transaction"
                         )
             refused = await together.refused(timeout)
-            await _finish(begun)  # also those that were not done: a grant is held again then
+            # Resume the operations even after a rejection, so that a failed release marks its grant
+            # as held again.
+            await _finish(begun)
         except BaseException:
             for _, rest in begun:
                 rest.close()
@@ -305,14 +315,16 @@ class Transaction:
 
 
 def _as_it_is_now(argument: Any) -> object:
-    """Return a copy: a method encodes its arguments only when the body has ended."""
+    """Copy an argument if possible, since the caller may change it before the block ends."""
     if type(argument) in _UNCHANGING or isinstance(argument, _OWNERS):
         return argument
     if isinstance(argument, Iterator | MappingView):
         return [*map(_as_it_is_now, cast("Iterator[object]", argument))]
     try:
         return copy.deepcopy(argument)
-    except Exception:  # noqa: BLE001 - it has a lock in it, say, which its codec leaves out
+    # The value may have a field that cannot be copied, such as a thread lock, but that its codec
+    # does not encode.
+    except Exception:  # noqa: BLE001
         if isinstance(argument, Mapping):
             return {key: _as_it_is_now(value) for key, value in argument.items()}
         return argument

@@ -1,14 +1,14 @@
-"""The argument that a cluster is opened with: servers, a durable node's directory, or memory.
+"""Parses cluster URLs, which name remote servers, a data directory or an in-memory server.
 
-No I/O but one look whether a folder exists. Driven by `folkmoot.open`, and by the command line,
-which takes servers and shared directories. The address of a shared directory is its URL, with an
-absolute path.
+`folkmoot.open` accepts every form. The command line accepts only servers and shared directories.
+The address of a shared directory is its URL with an absolute path. The only I/O in this module is
+checking whether a path exists.
 
-A mistyped address must not be mistaken for a directory: the program would run on a private cluster,
-where every lock is granted. Text that looks like an address is therefore never a directory,
-even if one exists: HOST:PORT is a server, and the rest is refused.
-A bare word may be a host name, so it creates a directory only as an argument of
-`open()`, never from the environment or a setting. A `Path` is always a directory.
+A mistyped address must not be mistaken for a directory, because the program would then run on a
+private cluster where every lock is granted. Text that looks like an address is therefore never a
+directory, even if one exists: HOST:PORT is a server, and other such text is rejected. A bare word
+may be a host name, so it creates a directory only as an argument of `open()`, never from the
+environment or a setting. A `Path` is always a directory.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from folkmoot.transport.address import format_address, parse_address
 
 SCHEME = "folkmoot://"
 SECURE_SCHEME = "folkmoots://"
-"""The same, and only with certificates."""
+"""The scheme for servers that must be reached over TLS."""
 MEMORY = "memory://"
-"""One node in this process and its memory, whatever the environment says."""
+"""The URL of an in-memory server that is embedded in this process."""
 SHARED = "shared://"
 """A directory that the processes of one machine share. The rest of the URL is a literal path."""
 URL_VARIABLE = "FOLKMOOT_URL"
-"""The environment's variable that says where the cluster is."""
+"""The environment variable that holds the default cluster URL."""
 DEFAULT_PORT = 7400
-"""Of a cluster's clients, where an address names none."""
+"""The client port that is used if an address has none."""
 
 _SLIP_CHARACTERS_MAX = 1000
 _SERVERS = f"write {SCHEME}HOST:PORT,HOST:PORT"
@@ -43,7 +43,11 @@ _HOST = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?", re.IGNORECASE)
 _LIKE_AN_ADDRESS = re.compile(
     r"folkmoots?//|(//)?[^/]*[:,]|(localhost|\d+(\.\d+){3})/?$", re.IGNORECASE
 )
-"""A slip in the scheme; a port, a scheme or a list at the beginning; a host that is no folder."""
+"""Matches text that was probably meant as an address, not a path.
+
+That is a scheme without its colon, a colon or comma before the first slash, `localhost`, or an IPv4
+address.
+"""
 _HTTP = re.compile(r"https?://", re.IGNORECASE)
 _OTHER_SCHEME = re.compile(r"^(folkmoots?:?/*|(?!file:)[a-z][a-z0-9+.-]*://+|//)", re.IGNORECASE)
 
@@ -58,9 +62,10 @@ def with_scheme(url: str) -> str:
 
 
 def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
-    """Return the addresses that `url` means, or the directory, or neither: memory.
+    """Parse a URL into `(addresses, directory)`. One is set, or neither for `memory://`.
 
-    `said` is how the caller gave it, for the message. Raises UsageError for what means none.
+    Raises UsageError for an invalid URL. `said` is the call or setting that supplied the URL, for
+    use in the error message.
     """
     if isinstance(url, os.PathLike) and isinstance(os.fspath(url), str):
         return None, os.fspath(url)
@@ -125,7 +130,7 @@ def configured_url(url: str | None, setting: str) -> str | None:
 
 
 def check_secure(url: object, tls_directory: str) -> None:
-    """Raise UsageError for a URL that wants certificates where there are none."""
+    """Raise UsageError if a `folkmoots://` URL has no certificate directory, or has a password."""
     if isinstance(url, str) and url.startswith(SECURE_SCHEME):
         _check_no_password(url)
     if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not tls_directory:
@@ -138,7 +143,8 @@ def check_secure(url: object, tls_directory: str) -> None:
 def addresses_of(url: str) -> list[str]:
     """Return the addresses in "folkmoot://host:port,host:port". The scheme is optional.
 
-    Raises UsageError for all else, also for a directory or memory: only programs can have these.
+    A `shared://` URL gives one address. Anything else raises UsageError, including a directory or
+    `memory://`, because an embedded server has no address to connect to.
     """
     if (path := shared_path(url)) is not None:
         return [SHARED + path]
@@ -171,7 +177,7 @@ def addresses_of(url: str) -> list[str]:
 
 
 def _check_no_password(url: str) -> None:
-    """Refuse it without repeating it: errors go into logs and bug reports."""
+    """Reject a URL with credentials or a query. The error omits the URL, since it may be logged."""
     if "@" in url or "?" in url:
         raise UsageError(
             f"a URL cannot contain a user, password or query: {_SERVERS}, and put any token in "
@@ -180,7 +186,7 @@ def _check_no_password(url: str) -> None:
 
 
 def _instead(url: str) -> str:
-    """Say what to write for text that means nothing as it stands."""
+    """Return advice on what to write in place of an invalid URL."""
     if re.fullmatch(r":?memory:?/*", url.strip()):
         return f"write {MEMORY!r}"
     if slip := re.fullmatch(r"(?:folkmoot\+)?shared?:(?://)?(\D.*)", url.strip(), re.IGNORECASE):
@@ -191,7 +197,7 @@ def _instead(url: str) -> str:
 
 
 def _servers_in(url: str) -> str:
-    """Say how to write the servers that a slip may mean; "" where it means none."""
+    """Return advice with the server URL that a mistyped one probably means, or "" if none fits."""
     if len(url) > _SLIP_CHARACTERS_MAX:
         return ""
     listed = re.split(r"[\s,;]+", url.strip().strip(","))

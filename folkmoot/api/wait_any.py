@@ -1,8 +1,9 @@
-"""Waiting for the first of several things: `Cluster.wait_any`.
+"""`Cluster.wait_any`, which waits for the first of several alternatives.
 
-The cluster decides which is first (`core/protocol/choice.py`). Here each is waited for by its
-proxy's ordinary method, in a task of its own, and the others are withdrawn when one has come. So a
-lock that is not the first is never held, not even for a moment.
+Each alternative runs its proxy's ordinary waiting method in its own task. Their requests are marked
+as one *choice*, of which the cluster fulfils at most one (`core/protocol/choice.py`). A lock that
+does not win is therefore not held even briefly. Once one task has a result, the others are
+cancelled, which withdraws their requests.
 """
 
 from __future__ import annotations
@@ -41,30 +42,30 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
 
 Wait = Callable[..., Any]
-"""A method that waits, with all arguments but the timeout."""
+"""A proxy's waiting method, with every argument bound except `timeout`."""
 
 
 @lazy_attrs.frozen
 class _Way:
-    """How one of them is waited for."""
+    """One alternative of `wait_any`: a proxy and the method with which to wait on it."""
 
     proxy: Proxy
     wait: Wait
     end: Callable[[Any], Awaitable[Any]] | None = None
-    """Makes the answer of what has come, if it was the first."""
+    """A final step that runs only for the winner, such as the acknowledgement in `Queue.get`."""
 
     @classmethod
     def to(cls, what: Proxy | Wait, client: Client) -> _Way:
-        """Find it. Raises UsageError where nothing can be waited for so."""
+        """Resolve an argument of `wait_any`. Raises UsageError if it cannot be waited for."""
         function: Any = what.func if isinstance(what, partial) else what
         proxy = what if isinstance(what, Proxy) else getattr(function, "__self__", None)
         if not isinstance(proxy, Proxy):
             raise UsageError(
                 f"wait_any({what!r}): pass primitives or their methods: wait_any(lock, latch.wait)"
             )
-        if proxy._client is not client:  # noqa: SLF001 - of all proxies
+        if proxy._client is not client:  # noqa: SLF001  # every proxy has this member
             raise UsageError(f"wait_any({what!r}): this belongs to another cluster object")
-        names, more = proxy._waits_by, proxy._ends_with  # noqa: SLF001 - of all proxies
+        names, more = proxy._waits_by, proxy._ends_with  # noqa: SLF001  # every proxy has these
         name = next(iter(names), "") if isinstance(what, Proxy) else function.__name__
         if name not in names:
             known = (
@@ -87,7 +88,7 @@ class _Way:
 
 
 def _check_apart(ways: Sequence[_Way]) -> None:
-    """Raise UsageError where one claim would stand behind another one of the same choice."""
+    """Raise UsageError if two alternatives claim one resource, since one would block the other."""
     claimed = [way.proxy for way in ways if hasattr(way.proxy, "_words")]
     counts = Counter((type(proxy), proxy.name) for proxy in claimed)
     for proxy in claimed:
@@ -97,9 +98,9 @@ def _check_apart(ways: Sequence[_Way]) -> None:
 
 @lazy_attrs.define
 class _Race:
-    """What has become of those that are waited for.
+    """Runs the alternatives of one `wait_any` call concurrently, and records the outcome.
 
-    - At most one is `first`; what else comes is given back.
+    - At most one result becomes `first`. A grant that arrives after it is put back.
     """
 
     waits: Sequence[Wait]
@@ -108,12 +109,15 @@ class _Race:
     first: tuple[int, Any] | None = None
     error: Exception | None = None
     left: int = 0
-    """How many have neither come nor run out of time."""
+    """The number of alternatives that have not timed out."""
     scopes: list[anyio.CancelScope] = attrs.field(factory=list)
-    """One for each wait. A task that ended as cancelled would leave its proxy in a cycle."""
+    """A cancel scope for each alternative, so that its task returns normally when it loses.
+
+    A task that ended as cancelled would keep its proxy alive in a reference cycle.
+    """
 
     def begin(self, position: int = 0) -> None:
-        """Begin to wait for those from `position` on, in their order."""
+        """Start the alternative at `position`. Each one starts the next, to keep their order."""
         if position < len(self.waits):
             self.tasks.start_soon(self._run, position)
 
@@ -122,14 +126,14 @@ class _Race:
             await self._wait(position)
 
     async def _wait(self, position: int) -> None:
-        self.begin(position + 1)  # once this one has been asked for
+        self.begin(position + 1)  # the next task runs only after this one has issued its request
         try:
             found = await self.waits[position](timeout=self.timeout)
         except (OperationTimeout, WouldBlock):
             self.left -= 1
             if self.left:
                 return
-        except Exception as error:  # noqa: BLE001 - raised by who waits for all
+        except Exception as error:  # noqa: BLE001  # `_choose` raises it
             self.error = self.error or error
         else:
             if self.first is not None:
@@ -143,7 +147,7 @@ class _Race:
 async def wait_any(
     client: Client, what: Sequence[Proxy | Wait], timeout: Duration | None
 ) -> tuple[int, Any]:
-    """Wait for the first of them: return its position, and what its method has returned."""
+    """Wait for the first alternative in `what`, and return its position and result."""
     ways = [_Way.to(one, client) for one in what]
     if not ways:
         raise UsageError("wait_any(): there is nothing to wait for")
@@ -163,7 +167,7 @@ async def wait_any(
 async def _choose(
     client: Client, ways: Sequence[_Way], timeout: Duration | None
 ) -> tuple[int, Any] | None:
-    """Request all of them as one choice. Return None after the timeout."""
+    """Race the alternatives once. Return the winner's position and result, or None on timeout."""
     if len(client.open_choices) >= CHOICES_MAX:
         raise LimitExceeded(
             f"wait_any(): {CHOICES_MAX} calls of this cluster object are waiting already, the "
@@ -185,7 +189,8 @@ async def _choose(
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
         client.open_choices.remove(choice)
-        client.directory.undo(Directory.choice_over, choice)  # in order, after the withdrawals
+        # Session order applies this command after the withdrawals of the losing requests.
+        client.directory.undo(Directory.choice_over, choice)
     if race.error is not None:
         if race.first is not None:
             await _put_back(race.first[1])
@@ -198,7 +203,7 @@ async def _choose(
 
 
 async def _put_back(found: object) -> None:
-    """Give back what nobody gets."""
+    """Put back a result that the caller will not receive, if it is a grant."""
     if isinstance(found, Grant):
         with suppress(GrantLost, NotHeld):
             await found.put_back()

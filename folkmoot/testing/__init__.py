@@ -4,6 +4,14 @@
 `MachineHarness` runs one state machine. `plugin.py` provides the pytest fixtures. pytest loads it
 in every run, so this package imports its modules on first use.
 
+Start with `plugin.py`, then follow one of three paths:
+
+* Simulation: `simulation.py` runs servers and clients on the event loop of `virtual_time.py`.
+* State machines: `machine.py`, which imitates a server with `machine_context.py` and
+  `machine_log.py`.
+* Keeping tests away from real stores: `redirection.py` does so for one test, and `isolation.py` and
+  `stand_ins.py` for a whole process.
+
 May import any package; none imports this one.
 """
 
@@ -41,7 +49,7 @@ _MODULES = {
 T = TypeVar("T")
 
 LIMIT_S = 3600.0
-"""A test that has not ended after an hour of its own time waits for what never comes."""
+"""The virtual time after which a simulated test is assumed to hang, and raises TimeoutError."""
 
 
 def simulate(

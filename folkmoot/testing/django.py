@@ -85,6 +85,7 @@ class Runner(DiscoverRunner):
             suite: The tests.
             **options: Passed on to Django.
         """
-        isolate().stop()  # before `--parallel` forks, so that each child can restart the work
+        # Stop background work before `--parallel` forks, so that each child can restart it.
+        isolate().stop()
         with _server_of_class:
             return super().run_suite(suite, **options)

@@ -1,8 +1,8 @@
-"""Lets a forked child ask its parent a question.
+"""A request channel from forked children to their parent process.
 
-Children inherit one end of a socket pair, which no other program can reach. For each question, a
-child passes a new socket over it, so that siblings do not read each other's answers. Each question
-and answer is one line of JSON.
+Children inherit one end of a socket pair, which no other program can reach. For each request, a
+child passes a new socket over it, so that siblings do not read each other's responses. Each request
+and response is one line of JSON.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from folkmoot.system.unix_sockets import receive_descriptors, send_descriptor
 
 
 class ForkLink:
-    """Answers the children of this process, and of each descendant, with a function."""
+    """Lets a forked child call `answer` in its parent. Each child serves its own children too."""
 
     def __init__(self, answer: Callable[..., str]) -> None:
         self._answer = answer
         self._parent: socket.socket | None = None
         self._pair: tuple[socket.socket, socket.socket] | None = None
-        """The end that this process reads, and the children's end."""
+        """The socket pair: this process reads the first socket, and children use the second."""
         self._thread: threading.Thread | None = None
         at_fork(before=self._open, after_in_parent=self._listen, after_in_child=self._inherit)
 
     def ask(self, *arguments: object) -> str | None:
-        """Return the result of the function in the parent, or None if there is no parent."""
+        """Call `answer(*arguments)` in the parent. Return None if there is no live parent."""
         if self._parent is None:
             return None
         ours, theirs = socket.socketpair()
@@ -49,7 +49,7 @@ class ForkLink:
     def _open(self) -> None:
         if self._pair is None:
             self._pair = socket.socketpair()
-            self._pair[0].settimeout(None)  # whatever default the application has set
+            self._pair[0].settimeout(None)  # override the application's default socket timeout
 
     def _listen(self) -> None:
         if self._pair is not None and self._thread is None:
@@ -66,7 +66,9 @@ class ForkLink:
             self._parent, self._pair, self._thread = self._pair[1], None, None
 
     def _serve(self, questions: socket.socket) -> None:
-        with suppress(OSError):  # a greenlet continues in the child, which closes this socket
+        # Under gevent, this thread is a greenlet and survives a fork. The child closes the socket,
+        # and the resulting error ends the loop there.
+        with suppress(OSError):
             while descriptors := receive_descriptors(questions):
                 with socket.socket(fileno=descriptors[0]) as child, suppress(OSError):
                     child.sendall(json.dumps(self._answer_to(child)).encode() + b"\n")

@@ -38,17 +38,17 @@ def isolate() -> BackgroundWork:
 class BackgroundWork:
     """The campaigns, callbacks and schedulers that outlive a test.
 
-    They stay stopped between two tests of `folkmoot_app_cluster`, and each such test finds them as
-    the first one did, even if another has closed them.
+    They stay stopped between two tests that use `folkmoot_app_cluster`. Before each such test, they
+    are restored to the state that the first test saw, even if a test has closed them since.
     """
 
     def __init__(self) -> None:
         self._stopped: dict[background.Background[Any], Callable[[], None]] = {}
-        """The function that restores each."""
+        """Maps each stopped campaign, callback or scheduler to the function that restores it."""
 
     @contextmanager
     def on_new_server(self, machines: Iterable[type[Machine]]) -> Iterator[None]:
-        """Redirect all clusters to an empty server, and run the work there."""
+        """Redirect all clusters to a new server during the block, and run background work there."""
         self.stop()
         with redirect_to_new_server(machines):
             try:
@@ -58,7 +58,7 @@ class BackgroundWork:
                 self.stop()
 
     def resume(self) -> None:
-        """Run the work on the stand-in servers again, for a test without the fixture."""
+        """Restart background work on the per-URL servers, for a test without its own server."""
         self._restore()
         self._stopped.clear()
 
@@ -68,14 +68,14 @@ class BackgroundWork:
                 restore()
 
     def stop(self) -> None:
-        """Stop the work, and wait for its threads."""
+        """Suspend the background work that outlives tests, and wait for its threads to end."""
         lasting = [work for work in background.registered() if work._outlives_test]
         stopping = [(work, *work._suspend()) for work in lasting]
         for work, _, restore in stopping:
             self._stopped.setdefault(work, restore)
         for work, run, _ in stopping:
             if run is not None and not run.finished.wait(STOP_S):
-                run.finished.set()  # wait for each thread only once
+                run.finished.set()  # so that later tests do not wait for this thread again
                 text = (
                     f"{work!r} did not stop within {STOP_S:g} s, and may disturb later tests: "
                     "a callback must return, and a job must return when term.lost is set"

@@ -41,7 +41,7 @@ _LIMITS = LimitsConfig()
 
 @attrs.frozen
 class Event:
-    """What one session was told."""
+    """An event that the machine published to one session."""
 
     session: int
     index: int
@@ -51,7 +51,7 @@ class Event:
 
 
 class _Accepted(BaseException):
-    """A command that is tried has come to its `accept`."""
+    """Ends the dry run of a command when it reaches `context.accept()`."""
 
 
 class MachineHarness:
@@ -104,7 +104,7 @@ class MachineHarness:
         self.events: list[Event] = []
         self.ended: set[int] = set()
         self.choices: set[tuple[int, int]] = set()
-        """Of several requests of a session one was fulfilled: see core/protocol/choice.py."""
+        """The `(session, choice)` pairs that already have a winner (core/protocol/choice.py)."""
         self._is_trying = False
         self._has_effect = False
         """Whether the current command has made a call after which it must not be rejected."""
@@ -265,7 +265,7 @@ class MachineHarness:
         taken, self.events = self.events, []
         return taken
 
-    # What the machine sees of it: `folkmoot.Context` says what each is.
+    # The following methods implement the machine's context. `folkmoot.Context` documents them.
 
     def folkmoot_publish_all(
         self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
@@ -277,7 +277,7 @@ class MachineHarness:
             kind: The events' name.
             payloads: Plain data for each event. There must be at least one.
         """
-        for payload in (payloads[0], *payloads[1:]):  # a server requires the first
+        for payload in (payloads[0], *payloads[1:]):  # fails if empty, as on a server
             self.publish(sessions, kind, payload)
 
     def folkmoot_note_deletion(self, operation: str, count: int, batch_size: int = 0) -> None:
@@ -293,7 +293,7 @@ class MachineHarness:
         """Do nothing: `restart()` always reads the current state."""
 
     def accept(self) -> None:
-        """Let a command that is only tried end here."""
+        """End the command here if this is a dry run. Otherwise do nothing."""
         if self._is_trying:
             raise _Accepted
 
@@ -322,7 +322,7 @@ class MachineHarness:
 
     def clear_deadline(self, key: str) -> None:
         """Cancel a deadline."""
-        Deadlines().clear(0, key)  # raises as on a server
+        Deadlines().clear(0, key)  # reject an invalid key as a server would
         self._has_effect = True
         self.deadlines.pop(key, None)
 
@@ -332,27 +332,27 @@ class MachineHarness:
         self.deadlines.clear()
 
     def retain(self, count: int = 1) -> None:
-        """Let this entry own items."""
+        """Record that the current log entry owns `count` items."""
         self._has_effect = True
         self.log.retain(self.index, count)
 
     def restate(self, name: str, *args: Any) -> None:
-        """Let this entry be kept as another."""
+        """Replace the command that compaction keeps for the current log entry."""
         self.log.restate(self.index, name, args)
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
-        """End an item."""
+        """Mark an item of the entry at `index` as no longer needed."""
         self._has_effect = True
         self.log.supersede(index, ordinal)
 
     def supersede_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]] = ()) -> None:
-        """End many items."""
+        """Supersede item 0 of each entry in `indexes`, and each `(index, ordinal)` in `parts`."""
         self._has_effect = True
         for index, ordinal in [*((index, 0) for index in indexes), *parts]:
             self.log.supersede(index, ordinal)
 
     def lives(self, session: int, request: int = 0) -> bool:
-        """Say whether the session has not ended, and wants the request."""
+        """Return whether the session is live, and no alternative to the request has won."""
         choice = session, request >> NUMBER_BITS
         return session not in self.ended and choice not in self.choices
 
@@ -360,21 +360,21 @@ class MachineHarness:
     """Always `None`: to a state machine, a lease is a session like any other."""
 
     def folkmoot_was_released(self, session: int) -> bool:
-        """Return `False`: sessions end here as lost holders.
+        """Return `False`: the harness treats the end of every session as the loss of a holder.
 
         Args:
             session: The session ID.
         """
-        hash(session)  # a server looks it up
+        hash(session)  # reject an unhashable value, as a server's lookup would
         return False
 
     def is_overdue(self, session: int) -> bool:
-        """Say whether the test has put the session into `overdue`."""
+        """Return whether the test has added the session to `overdue`."""
         return session in self.overdue
 
     def fulfilled(self, session: int, request: int) -> None:
-        """Remember which of several requests was fulfilled."""
-        hash(session)  # a server looks it up
+        """Record that a request has won, if it is one alternative of a `wait_any` call."""
+        hash(session)  # reject an unhashable value, as a server's lookup would
         if request >> NUMBER_BITS:
             self.choices.add((session, request >> NUMBER_BITS))
 
@@ -389,11 +389,14 @@ class MachineHarness:
         check_work(count)
 
     def client_name(self, session: int) -> str:
-        """Return a name made of the session's number."""
+        """Return `client-N` for session N, or an empty string if the session has ended."""
         return "" if session in self.ended else f"client-{session}"
 
     def _try(self, name: str, args: Any) -> type[BaseException]:
-        """Try a command up to its `accept`; return _Accepted if it comes to that."""
+        """Dry-run a command up to `context.accept()`, and assert that nothing has changed.
+
+        Returns `_Accepted` if the command got that far, and otherwise a `CommandError` class.
+        """
         self._is_trying, before = True, self.digest()
         try:
             with self._contexts.entry(is_trial=declares(self.kind, "can_be_tried")) as context:
@@ -410,7 +413,7 @@ class MachineHarness:
     def _hook(self, name: str, *args: object) -> Any:
         with self._contexts.entry() as context:
             answer = getattr(hooks_of(self.machine), name)(context, *args)
-        bool(answer)  # a server converts the result of every hook
+        bool(answer)  # a server converts every hook's result to bool, which can raise
         return answer
 
     def _call(self, operation: Any, context: object, args: tuple[Any, ...]) -> Any:
@@ -422,14 +425,18 @@ class MachineHarness:
 
 _UPGRADES = 20
 _UPGRADE_STEPS = 10
-"""So many steps follow each, with a restore after every one: items of the old version soon go."""
+"""The number of steps to run after each version upgrade.
+
+The machine is restored after every one, because the old version's items are soon superseded.
+"""
 
 
 class MachineTwins:
-    """Two harnesses of one machine: one is restored now and then, the other never.
+    """Applies the same operations to two harnesses, of which only one is ever restored.
 
-    Answers, events and whole state of both must stay equal, byte for byte. With `previous`, the one
-    that is never restored is of that earlier version, and the other runs as it does beside it.
+    Their results and events must stay equal, and their states must match byte for byte. With
+    `previous`, the harness that is never restored runs that earlier class, and the other runs the
+    new class with the earlier version active, as in a rolling upgrade.
     """
 
     harness: type[MachineHarness] = MachineHarness
@@ -447,12 +454,12 @@ class MachineTwins:
 
     @property
     def index(self) -> int:
-        """That of the last entry."""
+        """The index of the last log entry."""
         return self.continued.index
 
     @property
     def time(self) -> int:
-        """Log time."""
+        """The current log time, in milliseconds."""
         return self.continued.time
 
     @property
@@ -461,15 +468,18 @@ class MachineTwins:
         return self.continued.machine
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:
-        """Apply a command to both; a CommandError comes back as its class."""
+        """Apply a command to both machines. Return the result, or the class of a CommandError."""
         return self._same(f"{operation}{args}", lambda one: one.command(session, operation, *args))
 
     def query(self, session: int, operation: Any, *args: Any) -> Any:
-        """Ask both; a CommandError comes back as its class."""
+        """Run a query on both machines. Return the result, or the class of a CommandError."""
         return self._same(f"{operation}{args}", lambda one: one.query(session, operation, *args))
 
     def ask_as_servers_do(self, session: int, number: int) -> None:
-        """Compare what both say of a session, and of a number that may be a token or a request."""
+        """Assert that the read-only hooks that a server calls agree between the two machines.
+
+        `number` serves as both a fencing token and a request ID.
+        """
         questions: dict[str, Callable[[MachineHarness], object]] = {
             "owned_by": lambda one: hooks_of(one.machine).owned_by(session),
             "watches_of": lambda one: int(hooks_of(one.machine).watches_of(session)),
@@ -480,7 +490,8 @@ class MachineTwins:
             "stays_until": lambda one: int(hooks_of(one.machine).stays_until),
             "idle": lambda one: bool(one.machine.idle()),
         }
-        for hook, ask in questions.items():  # unlike in `_same`, a `CommandError` is a fault
+        # Unlike `_same`, let a `CommandError` propagate: a hook must not raise one.
+        for hook, ask in questions.items():
             one, other = ask(self.restored), ask(self.continued)
             assert one == other, f"{self._which}, {hook} answers {one}, not {other}"
 
@@ -491,38 +502,38 @@ class MachineTwins:
                 answers.append(call(harness))
             except CommandError as error:
                 answers.append(type(error))
-        # By code: two versions of a module each have their own classes of errors.
+        # Compare errors by code, because each version of a module defines its own error classes.
         one, other = (getattr(answer, "code", answer) for answer in answers)
         assert one == other, f"{self._which}, {what} answers {answers[0]}, not {answers[1]}"
         return answers[1]
 
     def advance(self, milliseconds: int) -> None:
-        """Let log time pass for both."""
+        """Advance log time in both harnesses."""
         self.restored.advance(milliseconds)
         self.continued.advance(milliseconds)
 
     def end(self, session: int) -> None:
-        """End a session of both."""
+        """End a session in both harnesses."""
         self.restored.end(session)
         self.continued.end(session)
 
     def hand_over(self, session: int, heir: int) -> None:
-        """Have another session take over what one of both holds."""
+        """Transfer a session's grants to the session `heir` in both harnesses."""
         self.restored.hand_over(session, heir)
         self.continued.hand_over(session, heir)
 
     def cut(self, session: int) -> bool:
-        """Cut a session's subscriptions in both."""
+        """Remove a session's subscriptions in both harnesses, and return whether it had any."""
         was = self.continued.cut(session)
         assert self.restored.cut(session) is was
         return was
 
     def restart(self) -> None:
-        """Restore the one."""
+        """Rebuild the machine of the `restored` harness from its compacted state."""
         self.restored.restart()
 
     def take(self) -> list[Event]:
-        """Return the events of both since the last time, and compare all that they are."""
+        """Assert that both machines have equal state, size and new events. Return those events."""
         restored, continued, which = self.restored, self.continued, self._which
         assert restored.digest() == continued.digest(), f"{which}, it is another one"
         stored = hooks_of(restored.machine).stored_bytes
@@ -589,12 +600,12 @@ class _History:
     random: Random
     story: list[str] = attrs.field(factory=list)
     fitted: dict[str, bool] = attrs.field(factory=dict)
-    """By operation: whether its arguments have ever been what it takes."""
+    """For each operation, whether any generated arguments have passed its signature check."""
     numbers: list[int] = attrs.field(factory=lambda: [0])
     sessions: list[int] = attrs.field(factory=lambda: [1, 2, 3])
 
     def run(self, steps: int, seed: int, *, always_restores: bool = False) -> str:
-        """Take so many steps; return a digest of all that was answered and told."""
+        """Run `steps` random steps, and return a digest of all results and events."""
         digest = sha256()
         try:
             for _ in range(steps):
@@ -610,7 +621,7 @@ class _History:
         return digest.hexdigest()
 
     def go_over_to(self, version: int) -> None:
-        """Put a version of the machine in force."""
+        """Activate a machine version in both harnesses."""
         self.story.append(f"version {version} is in force")
         self.both.restored.version = self.both.continued.version = version
 
@@ -642,10 +653,14 @@ class _History:
         self.story[-1] += f" -> {sha256(pack(self._ask())).hexdigest()[:8]}"
 
     def _ask(self) -> list[str]:
-        """Compare what no command needs to show: a field that `snapshot` lacks, or a cache."""
+        """Compare the hooks and queries of both machines, and return the queries' results.
+
+        This finds differences that commands may not reveal, such as a field missing from `snapshot`
+        or a stale cache.
+        """
         both = self.both
         if both.restored.kind is not both.continued.kind:
-            return []  # no server compares these, so a new version may answer more
+            return []  # query results are not replicated, so they may differ between versions
         for session in self.sessions:
             for number in self.numbers:
                 both.ask_as_servers_do(session, number)
@@ -692,9 +707,10 @@ def _fits(machine: Machine, name: str, args: list[Any]) -> bool:
 
 
 def _check_idle(harness: MachineHarness) -> None:
-    """Servers forget a machine that is idle, so it must be like a new one."""
+    """Assert that an idle machine equals a new one, because servers remove idle machines."""
     machine = harness.machine
-    if machine.idle() and not hooks_of(machine).stays_until:  # else its numbers follow the log's
+    # A machine with `stays_until` may keep its last token, which the log index later overtakes.
+    if machine.idle() and not hooks_of(machine).stays_until:
         state = machine.snapshot()
         assert pack(state) == pack(new_machine(harness.kind, harness.config).snapshot()), (
             f"it says that it is idle (is_empty), so a server would forget this: {state}"

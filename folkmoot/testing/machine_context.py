@@ -47,7 +47,10 @@ class Contexts:
 
 
 class _View:
-    """A context. As on a server, assigning to one of its fields affects only the current call."""
+    """The context object that a machine receives, which forwards permitted calls to the harness.
+
+    As on a server, assigning to one of its fields affects only the current call.
+    """
 
     __slots__ = ("_contexts", "_members", "index", "session", "time")
 

@@ -1,7 +1,8 @@
-"""The log of one machine whose retention is ENTRIES, and its compaction, in a few lines.
+"""A minimal log, with compaction, for testing a machine that uses `Retention.ENTRIES`.
 
-It keeps each command's entry, and which of its items live; a machine is restored from exactly that,
-as it is on a server that starts from a compacted log.
+The log stores each command's entry, and tracks which of its items are live: retained and not yet
+superseded. A machine is restored from only those items and its remainder, as on a server that
+starts from a compacted log.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ from folkmoot.core.state.resources.owned_items import OwnedItems
 from folkmoot.transport.codec import pack, unpack
 
 Item = tuple[int, int]
-"""index, ordinal"""
+"""Identifies a retained item by its entry's log index and its ordinal within that entry."""
 
 TRIED_MAX = 50
-"""Items of which `useless` tries whether anything depends on them."""
+"""Maximum number of live items that `MachineLog.useless` examines."""
 
 
 def checked_deadline(key: str, time: int) -> int:
@@ -41,7 +42,7 @@ def new_machine(kind: type[Machine], config: Mapping[str, Any]) -> Machine:
 
 @attrs.define
 class _RestoreContext:
-    """What `restore_item` sees."""
+    """The context that is passed to a machine's `restore_item`."""
 
     deadlines: dict[str, int]
     index: int = 0
@@ -58,28 +59,28 @@ class _RestoreContext:
 
 @attrs.define
 class MachineLog:
-    """Entries, packed as they would be on disk, and the ordinals of their items that live."""
+    """One machine's encoded log entries, and the ordinals of each entry's live items."""
 
     kind: type[Machine]
     entries: dict[int, bytes] = attrs.field(factory=dict)
     live: dict[int, set[int]] = attrs.field(factory=dict)
     owner: int | None = None
-    """The entry whose command is running and may still retain."""
+    """The index of the running command's entry, or None if `retain` may not be called now."""
     _owned: OwnedItems = attrs.field(factory=OwnedItems, init=False, eq=False)
-    """The server's record of the same items, kept for its checks."""
+    """A copy of `live` in the server's own data structure, so that its checks also run here."""
 
     def begin(self, index: int, time: int, session: int, name: str, args: Any) -> None:
-        """Come to a command."""
+        """Record the entry of a command that is about to run, if the machine retains entries."""
         if self.kind.retention is Retention.ENTRIES:
             self.entries[index] = pack([time, session, name, args])
             self.owner = index
 
     def end(self) -> None:
-        """Be done with it: it can retain no more."""
+        """Finish the current command, after which it can no longer call `retain`."""
         self.owner = None
 
     def retain(self, index: int, count: int) -> None:
-        """Let the entry own items."""
+        """Record that the running command's entry owns `count` live items."""
         assert self.owner == index, "retain() is called once in a command of an ENTRIES machine"
         assert count > 0, f"retain({count})"
         check_item_count(count, ITEMS_MAX)
@@ -88,13 +89,13 @@ class MachineLog:
         self.live[index] = set(range(count))
 
     def restate(self, index: int, name: str, args: Any) -> None:
-        """Keep the entry as another operation."""
+        """Replace the command that is stored in a retained entry."""
         assert index in self.live, f"restate() at {index}, which owns nothing: retain() first"
         time, session, *_ = unpack(self.entries[index])
         self.entries[index] = pack([time, session, name, args])
 
     def supersede(self, index: int, ordinal: int) -> None:
-        """End an item."""
+        """Mark a live item as no longer needed."""
         assert ordinal in self.live.get(index, ()), (
             f"supersede({index}, {ordinal}): it was never retained, or is superseded already"
         )
@@ -104,15 +105,15 @@ class MachineLog:
             del self.live[index]
 
     def items(self) -> list[Item]:
-        """Return all that live."""
+        """Return all live items, in log order."""
         return [(index, ordinal) for index in sorted(self.live) for ordinal in self.ordinals(index)]
 
     def ordinals(self, index: int) -> list[int]:
-        """Return those of one entry."""
+        """Return the sorted ordinals of one entry's live items."""
         return sorted(self.live[index])
 
     def trim(self) -> None:
-        """Compact: drop what is dead, and of the rest what nobody needs."""
+        """Compact the log: drop entries without live items, and let the machine trim the rest."""
         for index in list(self.entries):
             if index not in self.live:
                 del self.entries[index]
@@ -126,9 +127,9 @@ class MachineLog:
     def restore(
         self, config: Mapping[str, Any], remainder: bytes | None, before: Item | None = None
     ) -> tuple[Machine, dict[str, int]]:
-        """Make a machine from what lives; return it with the deadlines that it set.
+        """Restore a new machine from the live items, and return it with the deadlines that it set.
 
-        Of the entry of the item `before`, only the ordinals below that are used.
+        If `before` is given, that item and the later items of the same entry are left out.
         """
         machine = new_machine(self.kind, config)
         context = _RestoreContext({})
@@ -145,7 +146,10 @@ class MachineLog:
         return machine, context.deadlines
 
     def useless(self, config: Mapping[str, Any], remainder: bytes | None) -> Iterable[Item]:
-        """Return items that add nothing to those before them: they would live for ever."""
+        """Yield live items that make no difference to the restored machine.
+
+        The machine has probably forgotten to supersede them, so they would stay in the log forever.
+        """
         for index, ordinal in islice(self.items(), TRIED_MAX):
             with_it = self._state(config, remainder, (index, ordinal + 1))
             if with_it and with_it == self._state(config, remainder, (index, ordinal)):
@@ -154,9 +158,9 @@ class MachineLog:
     def _state(
         self, config: Mapping[str, Any], remainder: bytes | None, before: Item
     ) -> bytes | None:
-        """Return all that the machine is then, or None where it cannot do without the rest."""
+        """Return the encoded state and deadlines that `restore` produces, or None if it fails."""
         try:
             machine, deadlines = self.restore(config, remainder, before)
             return pack([machine.snapshot(), sorted(deadlines.items())])
-        except Exception:  # noqa: BLE001 - half an entry may be more than a machine can take
+        except Exception:  # noqa: BLE001  # a machine need not accept a partial entry
             return None

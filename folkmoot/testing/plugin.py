@@ -1,14 +1,16 @@
-"""The pytest plugin that comes with the package: clusters for tests, as fixtures.
+"""The pytest plugin, which provides clusters as fixtures.
 
-    folkmoot_cluster       one in memory, new for each test
+    folkmoot_cluster       a new in-memory cluster for each test
     folkmoot_app_cluster   the same, and every `open()` in the process connects to it
-    folkmoot_servers       three real processes, with their URL, to be killed and restarted
+    folkmoot_servers       three server processes, which a test can kill and restart
     folkmoot_simulation    three servers and their clients in virtual time, with faults
 
-A test that is `async def` gets a `folkmoot.Cluster`, any other one that of `folkmoot.sync`. All
-work with anyio's plugin, pytest-asyncio and pytest-trio, and a simulated test needs none of them.
+The first two give an `async def` test a `folkmoot.Cluster`, and any other test a
+`folkmoot.sync.Cluster`. All the fixtures work with anyio's plugin, pytest-asyncio and pytest-trio.
+A simulated test needs none of those plugins.
 
-pytest loads this file wherever the package is installed, so it imports the rest when it is needed.
+pytest loads this module in every run once Folkmoot is installed, so it imports the rest of the
+package only on demand.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ _ISOLATED_WORK: pytest.StashKey[BackgroundWork] = pytest.StashKey()
 _NO_URL_WARNING = "FOLKMOOT_URL is not set"
 _CLUSTER_FIXTURES = ("folkmoot_cluster", "folkmoot_app_cluster")
 SEEDS = 20
-"""A simulated test runs under so many schedules, if its marker says nothing else."""
+"""The number of seeds that a simulated test runs with, unless its marker sets `seeds`."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -54,8 +56,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Explain the marker."""
-    _isolate(config)  # if a conftest file has loaded the plugin, the earlier hook did not run
+    """Register the `folkmoot` marker, and isolate the process if that is configured."""
+    # If a conftest file loaded this plugin, `pytest_load_initial_conftests` did not run.
+    _isolate(config)
     config.addinivalue_line(
         "markers",
         f"folkmoot(seeds={SEEDS}, first=0, machines=[]): run a test of folkmoot_simulation under "
@@ -65,7 +68,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Leave the cluster alone that the shell's FOLKMOOT_URL names, as `folkmoot up` has it set."""
+    """Hide the shell's FOLKMOOT_URL, so that tests cannot change the developer's own cluster.
+
+    FOLKMOOT_TEST_URL replaces it, if set. This runs before conftest files import the application.
+    """
     early_config.stash[_URL_OF_SHELL] = os.environ.pop("FOLKMOOT_URL", "")
     # The variable is unset on purpose. The first filter covers conftest files, the second tests.
     warnings.filterwarnings("ignore", _NO_URL_WARNING, RuntimeWarning)
@@ -85,7 +91,7 @@ def _isolate(config: pytest.Config) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """Say so."""
+    """Report that the shell's FOLKMOOT_URL is ignored, unless FOLKMOOT_TEST_URL replaces it."""
     url = config.stash.get(_URL_OF_SHELL, "")
     if not url or os.environ.get("FOLKMOOT_TEST_URL"):
         return None
@@ -147,7 +153,8 @@ def _open_for(request: pytest.FixtureRequest) -> Iterator[Any]:
 
     machines = _machines(request.node)
     if _is_async(request.node):
-        yield folkmoot.open("memory://", machines=machines)  # started where the test runs
+        # The cluster is started later, in the test's own event loop.
+        yield folkmoot.open("memory://", machines=machines)
         return
     import folkmoot.sync
 
@@ -213,7 +220,10 @@ def _is_async(item: Any) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Have the test run as its fixtures need it."""
+    """Wrap an async test so that it runs in a simulation, or with its cluster started.
+
+    Under isolation, also resume background work for a test without `folkmoot_app_cluster`.
+    """
     if not isinstance(item, pytest.Function):
         return
     if _ISOLATED_WORK in item.config.stash and "_folkmoot_redirect" not in item.fixturenames:
@@ -232,7 +242,7 @@ def _cluster_fixture(names: Collection[str]) -> str | None:
 
 
 _ENDS_LATER = pytest.StashKey[bool]()
-"""The test's cluster is closed by a fixture that uses it, when that has cleaned up."""
+"""Set on a test whose cluster is closed after an async fixture's teardown, not after the test."""
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -244,7 +254,7 @@ def pytest_fixture_setup(
         fixturedef.scope == "function"
         and fixturedef.argname != "_folkmoot_redirect"
         and "_folkmoot_redirect" in request.fixturenames
-    ):  # any fixture may start the application, whatever the order of the test's arguments
+    ):  # redirect first, because any other fixture may start the application
         request.getfixturevalue("_folkmoot_redirect")
     function: Any = fixturedef.func
     is_generator = inspect.isasyncgenfunction(function)
@@ -263,7 +273,8 @@ def pytest_fixture_setup(
     async def generate(*args: Any, **options: Any) -> Any:
         cluster: Any = options[name]
         await _start(cluster)
-        is_first = _ENDS_LATER not in request.node.stash  # so it cleans up last
+        # The first fixture to be set up is torn down last, so it closes the cluster.
+        is_first = _ENDS_LATER not in request.node.stash
         request.node.stash[_ENDS_LATER] = True
         try:
             async for value in function(*args, **options):
@@ -280,7 +291,7 @@ def pytest_fixture_setup(
 
 
 def _within_cluster(item: pytest.Function, name: str) -> Any:
-    """Return the test with its cluster started in the event loop that it runs in."""
+    """Wrap an async test so that its cluster is started in the test's own event loop."""
     test = item.obj
 
     @functools.wraps(test)
@@ -297,7 +308,7 @@ def _within_cluster(item: pytest.Function, name: str) -> Any:
 
 
 async def _start(cluster: Any) -> None:
-    """Start the cluster, unless a fixture has."""
+    """Start the cluster, unless a fixture has already started it."""
     from folkmoot.core.errors import UsageError
 
     with suppress(UsageError):
@@ -305,14 +316,14 @@ async def _start(cluster: Any) -> None:
 
 
 def _seeds(seeds: int = SEEDS, first: int = 0, machines: object = ()) -> range:
-    """Return the seeds that the marker asks for. Its arguments are these."""
+    """Return the seeds to run, given the arguments of the `folkmoot` marker."""
     if seeds < 1:
         pytest.fail(f"@pytest.mark.folkmoot(seeds={seeds}) would test nothing", pytrace=False)
     return range(first, first + seeds)
 
 
 def _forget_output(item: pytest.Function) -> None:
-    """Drop what was printed and logged so far: a report shows that of the seed that failed."""
+    """Discard captured output and logs, so that a report shows only those of the failing seed."""
     capture: Any = item.config.pluginmanager.getplugin("capturemanager")
     if capture is not None and capture.is_globally_capturing():
         capture.read_global_capture()
@@ -322,7 +333,7 @@ def _forget_output(item: pytest.Function) -> None:
 
 
 def _simulate(item: pytest.Function) -> None:
-    """Run the test under one seed after the other, and say which one failed."""
+    """Run the test once per seed. On failure, add the command that replays that seed."""
     from folkmoot.testing import simulate
 
     marker = item.get_closest_marker("folkmoot")

@@ -100,7 +100,9 @@ def _drop_inherited_ports() -> None:
     while _TRANSPORTS:
         for listener in _TRANSPORTS.pop()._listeners:
             if isinstance(listener, _TcpListener) and (descriptor := listener._raw.fileno()) >= 0:
-                with socket.socket() as unused:  # the listener still owns the descriptor's number
+                # Replace the descriptor instead of closing it, because the listener object may
+                # later close that number itself.
+                with socket.socket() as unused:
                     os.dup2(unused.fileno(), descriptor, inheritable=False)
 
 
@@ -126,7 +128,9 @@ def _temporary_sync_sessions() -> Iterator[None]:
                 cluster._session = original[cluster]
             else:  # the test may have imported the application, which later tests also use
                 cluster._adopt(cluster._session.cluster.again())
-        for mutex in _HELD - held_before:  # closing ends its grant, but not its local lock
+        # Reset the mutexes that the test left locked. Closing the cluster ends their grants, but
+        # does not release their in-process locks.
+        for mutex in _HELD - held_before:
             if (hold := mutex._gate().hold) is not None:
                 mutex._unwind(hold, 0)
         thread.run(sharing.retire_all)
@@ -135,7 +139,10 @@ def _temporary_sync_sessions() -> Iterator[None]:
 
 @contextmanager
 def _restartable_async_clusters() -> Iterator[None]:
-    """Afterwards, let the next test's startup hook start a module's async cluster again."""
+    """After the block, reset the async clusters that were started and closed in it.
+
+    A module-level cluster can then be started again by the next test's startup hook.
+    """
     earlier = set(REDIRECTION.started.copy())
     try:
         yield

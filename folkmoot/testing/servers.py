@@ -1,4 +1,4 @@
-"""Real servers on this machine, each a process of its own, for the tests of applications."""
+"""A local cluster of real server processes, for testing applications."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Servers:
         folkmoot.sync.runtime.thread.run(delete_all)
 
     def _ready(self) -> int:
-        """Wait for a leader among those that were not killed on purpose."""
+        """Wait for a leader among the servers that the test has not killed, and return its ID."""
         others = [one for one in self._cluster.servers if one.node_id not in self._killed]
         cluster = attrs.evolve(self._cluster, servers=others)
         return folkmoot.sync.runtime.thread.run(lambda: cluster.wait_ready(READY_S))

@@ -1,9 +1,8 @@
-"""A cluster and the programs that use it, simulated: real code, virtual time, and the faults that
-users know.
+"""Runs a cluster and its client programs in virtual time, with injected faults.
 
-Three real servers and any number of real clients run in one event loop (`virtual_time.py`), which
-never waits: a minute takes a moment. A SEED decides how long each message travels, and what
-`disturb` does; the same seed does the same again.
+Real servers, three by default, and any number of real clients run in one event loop
+(`virtual_time.py`) that skips idle time. A seed determines each message's latency and the faults
+that `disturb` injects, so a run can be replayed.
 
     async def test_each_invoice_is_charged_once(folkmoot_simulation):
         bank = Bank()
@@ -13,8 +12,8 @@ never waits: a minute takes a moment. A SEED decides how long each message trave
         await folkmoot_simulation.finish()
         assert bank.charged == 3
 
-Each function that is started is a PROCESS: `folkmoot.open()` in it connects to the simulated
-servers, and it can be paused, killed and cut off by itself.
+Each started function is a simulated process, in which `folkmoot.open()` connects to the simulated
+servers. Each process can be paused, killed or partitioned independently.
 """
 
 from __future__ import annotations
@@ -55,46 +54,48 @@ from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 T = TypeVar("T")
 
 TRAVELS_S = (0.0002, 0.003)
-"""A message travels at least, and at most, so long; one in a hundred ten times as long."""
+"""The range of a message's latency. One message in a hundred takes ten times as long."""
 SESSION_S = ClientConfig().session_timeout_s
 STEPS = (3, 3, 10)
-"""`disturb` stops a process after at most so many steps of its tasks: one of these, as some do
-little under a lock, others much."""
+"""Upper bounds on the task steps that a process runs before `disturb` pauses it.
+
+One bound is chosen at random for each pause, to suit both short and long critical sections.
+"""
 CHANCE_S = 5.0
-"""A process that has not done these steps in so long, as it holds no lock, is stopped anywhere."""
+"""How long `disturb` waits for a process to reach the chosen step before pausing it anyway."""
 CALM_S = (0.05, 1.0)
-"""`disturb` leaves so much time between the end of one fault and the next."""
+"""The range of the quiet time that `disturb` leaves between two faults."""
 OF_FAULTS = (
     *(Unavailable, OutcomeUnknown, SessionEnded, OperationTimeout),
     *(GrantLost, Fenced, NotHeld),
 )
-"""The errors with which a fault may end a program that is correct."""
+"""Errors that an injected fault can cause even in a correct program."""
 
 
 class Network(MemoryNetwork):
-    """A network in which each message travels as long as chance says."""
+    """An in-memory network with random latencies, slow hosts and partitions."""
 
     def __init__(self, random: Random) -> None:
         super().__init__()
         self.is_disturbed = True
         self.slowed: list[tuple[str, float]] = []
-        """Hosts, and how many times as long all takes that comes from there or goes there."""
+        """The slow hosts, each with the factor that multiplies the latency to and from it."""
         self.apart: list[set[str]] = []
-        """Hosts that reach one another, and nobody else."""
+        """The active partitions. The hosts in each set are cut off from all hosts outside it."""
         self._random = random
 
     def passes(self, source: str, target: str) -> bool:
-        """Tell whether anything gets from `source` to `target` now."""
+        """Return whether messages can currently travel from `source` to `target`."""
         is_cut = any((source in inside) is not (target in inside) for inside in self.apart)
         return not is_cut and super().passes(source, target)
 
     def reunite(self, *partitions: set[str]) -> None:
-        """Undo these; what has waited arrives."""
+        """Remove the given partitions, and deliver the messages that they held back."""
         self.apart = [one for one in self.apart if all(one is not other for other in partitions)]
         self._move_on()
 
     def delay_of(self, source: str, target: str) -> float:
-        """Seconds that something sent now travels."""
+        """Return a random latency, in seconds, for a message that is sent now."""
         travels_s = self._random.uniform(*TRAVELS_S)
         if self._random.random() < 0.01:
             travels_s *= 10
@@ -117,12 +118,12 @@ class Process(Generic[T]):
         self.clients = clients
         """The clients that the process has opened."""
         self.pauses = 0
-        """It stands still while this is not 0."""
+        """The number of overlapping pauses in effect. The process resumes when this reaches 0."""
         self.task = task
         self.is_heard = False
-        """Whether someone has got what it returned or raised."""
+        """Whether the test has received the process's result or exception."""
         self.killed: asyncio.Future[None] = task.get_loop().create_future()
-        """Done when the process is killed; its task is not, as it stands still for ever."""
+        """Resolved when the process is killed. Its task stays frozen until the simulation ends."""
 
     @property
     def is_killed(self) -> bool:
@@ -212,7 +213,7 @@ class Simulation:
         self._starts = itertools.count(1)
         self._disturbing: list[asyncio.Task[None]] = []
         self._undisturbed: list[Process[Any]] | None = None
-        """Those that had ended when the first fault came. None: there was none yet."""
+        """The processes that had ended before the first fault, or None until that fault."""
         self._is_ending = False
 
     @property
@@ -237,7 +238,7 @@ class Simulation:
         for member in self._members:
             self._start_server(member.node_id)
         try:
-            while self.leader is None:  # noqa: ASYNC110 - a server tells nobody
+            while self.leader is None:  # noqa: ASYNC110  # there is no event to wait for
                 await asyncio.sleep(0.1)
         except BaseException as error:
             await self.__aexit__(type(error))
@@ -252,7 +253,7 @@ class Simulation:
         try:
             await asyncio.shield(ending)
         finally:
-            await ending  # also at Ctrl-C: who stands still would never end
+            await ending  # finish even after Ctrl-C, or paused tasks would never end
             SURROUNDINGS.reset(self._token)
         if error[0] is None:
             for process in failed:
@@ -270,16 +271,19 @@ class Simulation:
         for task in self._disturbing:
             task.cancel()
         servers = [*self._former, *self._servers]
-        # Killed servers come last: they close a log that their successors have moved on from.
+        # End killed servers last. Their cleanup closes an outdated view of files that the restarted
+        # servers are using.
         killed = [one for one in servers if one.is_killed]
         for group in (self.processes, [one for one in servers if not one.is_killed], killed):
             for process in group:
                 process.end()
-            if group:  # awaiting each would cut short the traceback of what it has raised
+            # Use `asyncio.wait`, because awaiting a failed task would truncate its traceback.
+            if group:
                 await asyncio.wait([process.task for process in group], timeout=ENDS_WITHIN_S)
         for server in killed:
             if server.task.done() and not server.task.cancelled():
-                server.task.exception()  # which that may cause; else asyncio would log it
+                # A killed server's cleanup may fail. Retrieve the error, or asyncio would log it.
+                server.task.exception()
 
     # processes
 
@@ -350,7 +354,8 @@ class Simulation:
         """
         for process in self.processes:
             has_ended = await process.ended(within)
-            for one in self.processes:  # also a later one: this one may wait for it in vain
+            # Check every process, because this one may be stuck waiting for another that failed.
+            for one in self.processes:
                 if self._has_failed(one):
                     one.is_heard = True
                     one.task.result()
@@ -362,7 +367,7 @@ class Simulation:
                 await process
 
     def _has_failed(self, process: Process[Any]) -> bool:
-        """Whether it has raised what nobody has heard of, and no fault explains."""
+        """Return whether a process raised an error that is unreported and not due to a fault."""
         if not process.task.done() or process.task.cancelled() or process.is_heard:
             return False
         error = process.task.exception()
@@ -487,18 +492,18 @@ class Simulation:
         """
         self._disturbing.append(self._loop.create_task(self._disturb(self._loop.time() + seconds)))
 
-    # underneath
+    # internals
 
     def _later(self, seconds: float, function: Callable[..., object], *args: object) -> None:
-        """Call it then, also where a process that stands still has asked for it."""
+        """Schedule a call outside any process, so that it runs even if its caller is paused."""
         self._loop.call_later(seconds, function, *args, context=self._context)
 
     async def _disturb(self, until: float) -> None:
-        """Begin one fault after the other. While one process is gone, the others go on, or nothing
-        would go wrong between them.
+        """Inject random faults, one at a time, until the virtual time `until`.
 
-        A process spends most of its time waiting, and what it does wrong is a matter of moments. So
-        it is not the clock that says when it is stopped, but the number of steps that it has done.
+        The other processes keep running during each fault, because races need them to overtake the
+        victim. Pauses are triggered by a count of task steps, not by time: a process mostly waits,
+        so a random instant would rarely fall inside a critical section.
         """
         chance = self._chance
         while self._loop.time() < until:
@@ -509,7 +514,7 @@ class Simulation:
             what, seconds = chance.random(), chance.uniform(0.1, 3 * SESSION_S)
             victim = chance.choice(running)
             if what < 0.6:
-                if chance.random() < 0.7:  # else it may be over before anyone notices
+                if chance.random() < 0.7:  # usually pause until the session has expired
                     seconds = max(seconds, chance.uniform(1.3, 3) * SESSION_S)
                 await self._stop_in_its_steps(victim, seconds)
             elif what < 0.8:
@@ -519,7 +524,7 @@ class Simulation:
             await asyncio.sleep(seconds)
 
     async def _stop_in_its_steps(self, victim: Process[Any], seconds: float) -> None:
-        """Pause a process: mostly while it holds a lock or leads, if it ever does."""
+        """Pause a process after a random number of steps, usually counted inside grant blocks."""
         chance, is_stopped = self._chance, False
         clients = victim.clients if chance.random() < 0.8 else []
 
@@ -534,10 +539,11 @@ class Simulation:
         victim.host.after(chance.randint(1, chance.choice(STEPS)), stop, counts)
         with suppress(TimeoutError):
             async with asyncio.timeout(CHANCE_S):
-                while victim.is_running and not is_stopped:  # noqa: ASYNC110 - a step, not a task
+                # `stop` sets no event
+                while victim.is_running and not is_stopped:  # noqa: ASYNC110
                     await asyncio.sleep(0.1)
         if victim.is_running and not is_stopped:
-            victim.host.after(0, stop, counts)  # not later, when nobody expects it
+            victim.host.after(0, stop, counts)  # disarm the step trigger
             stop()
 
     def _start_server(self, node_id: NodeId) -> None:
@@ -581,7 +587,7 @@ class Simulation:
             process.host.resume(partial(self._network.resume, process.name))
 
     def _reunite(self, names: set[str], inside: set[str]) -> None:
-        if any(one is inside for one in self._network.apart):  # else `heal` came first
+        if any(one is inside for one in self._network.apart):  # `heal` may have removed it
             self._tell(f"{', '.join(sorted(names))}: no longer cut off")
             self._network.reunite(inside)
 
@@ -595,7 +601,7 @@ class Simulation:
         raise UsageError(f"there is no process {process!r}: {names}")
 
     def _host(self, name: str) -> str:
-        """The name of a server's or process's present host in the network."""
+        """Return the network host of a process or server. A server's changes with each restart."""
         for node_id, (server, _) in self._nodes.items():
             if name == f"node-{node_id}":
                 return server.name
@@ -611,6 +617,6 @@ class Simulation:
 
 
 def _leads(node: Node) -> bool:
-    with suppress(AttributeError):  # it has not begun yet
+    with suppress(AttributeError):  # a node has no `server` until it starts
         return bool(node.status()["role"] == "leader")
     return False

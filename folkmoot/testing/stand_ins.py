@@ -4,8 +4,9 @@ A forked child asks its parent for each server, so it does not matter which of t
 use a store. A spawned worker of `multiprocessing` gets the servers that are in use when it starts.
 A pool can outlive a test, so each pickled cluster also names its current server.
 
-Isolation sets `FOLKMOOT_URL=memory://`, which replaces a URL that processes could share. So a
-blocking cluster in memory counts as a store too, and gets a port once another process needs it.
+Isolation sets `FOLKMOOT_URL=memory://` in place of a URL that several processes could have shared.
+A blocking in-memory cluster is therefore treated as a store too, and its server opens a port once
+another process needs it.
 """
 
 # ruff: noqa: SLF001 - moving clusters is deliberately not public
@@ -39,7 +40,10 @@ Store = frozenset[str]
 Machines = tuple[type[Machine], ...]
 
 _DJANGO: Store = frozenset(["memory:// of Django"])
-"""The store of the Django integration's `cluster()`, which each process may open by itself."""
+"""The key of the in-memory store behind Django's `cluster()`.
+
+The key is fixed, so that processes share the store even if each opens its own cluster.
+"""
 _START_S = 10.0
 
 
@@ -54,14 +58,16 @@ class _StandIns:
     def __init__(self) -> None:
         self._starts: dict[Store, asyncio.Task[str]] = {}
         self.addresses: dict[Store, str] = {}
-        """The servers that have started, in this process or its parent."""
+        """The address of each store's running replacement server, in this process or its parent."""
         self.is_spawned = False
         self._numbers = count()
         self._in_memory = WeakKeyDictionary[ClusterBase, Store]()
         self._inherited: set[Store] = set()
-        """The stores in memory that belong to the parent."""
+        """The in-memory stores that this process inherited in a fork, and that its parent
+        serves.
+        """
         self._embedded = WeakValueDictionary[Store, Cluster]()
-        """The clusters in memory that have started a server of their own."""
+        """The in-memory clusters that run their own embedded server in this process, by store."""
 
     def install(self) -> None:
         """Isolate this process, its pickles and its workers. Idempotent."""
@@ -70,12 +76,13 @@ class _StandIns:
             at_fork(before=self._name_stores, after_in_child=self._forked)
         REDIRECTION.stand_in = self.address_for
         copyreg.pickle(Cluster, self._reduce_cluster)
-        # A spawned worker unpickles this before it imports its target. Unlike an environment
-        # variable, it is current under a fork server, and does not reach other programs.
+        # `multiprocessing` sends `_config` to each spawned worker, which unpickles it before it
+        # imports its target. Unlike an environment variable, this is up to date under a fork
+        # server, and does not leak to other programs.
         vars(multiprocessing.current_process())["_config"]["folkmoot_isolate"] = self
 
     def _name_stores(self) -> None:
-        """Name the store of each blocking cluster in memory."""
+        """Give each blocking in-memory cluster a key by which other processes can refer to it."""
         for blocking in _CLUSTERS.copy():
             if not location_of(blocking._session.cluster) and blocking not in self._in_memory:
                 own = frozenset([f"memory:// {os.getpid()}.{next(self._numbers)}"])
@@ -100,11 +107,13 @@ class _StandIns:
             session = blocking._session
             is_private = session.cluster.is_embedded and blocking is not of_django
             if not (self.is_spawned or session.is_closed or is_private):
-                self._destination(session.cluster)  # the worker may be the first to use it
+                # Start the replacement server now, because a spawned worker cannot request one.
+                self._destination(session.cluster)
         return _isolate_worker, (REDIRECTION.address, REDIRECTION.test_stores, {**self.addresses})
 
     def _reduce_cluster(self, cluster: Cluster) -> tuple[Any, ...]:
-        if SURROUNDINGS.get() is not None:  # its URL must not be taken for that of a test store
+        # In a simulation, pickle normally, so that its URL is not recorded as a test store.
+        if SURROUNDINGS.get() is not None:
             return cluster.__reduce__()
         if not location_of(cluster) and (server := self._destination(cluster)):
             return _connect_to, (server, cluster.client.config)
@@ -146,7 +155,7 @@ class _StandIns:
     async def _start_for(self, cluster: Cluster) -> str:
         store = self._store_of(cluster)
         if self.is_spawned and not (cluster.is_embedded or store in self.addresses):
-            raise UsageError(  # the other workers would not share a new one
+            raise UsageError(  # a server started here would be private to this worker
                 f"folkmoot_isolate has no server for {cluster!r} in this worker process: pass the "
                 "cluster as an argument, or start the worker in a test with folkmoot_app_cluster"
             )
@@ -210,6 +219,9 @@ def _receive_cluster(
 
 
 def _connect_to(server: str, *settings: Any) -> Cluster:
-    """Return a cluster that names the server, and so shares no session with an earlier test."""
+    """Return a cluster whose address is that of the test server itself.
+
+    The distinct address keeps a pool's worker from reusing a session from an earlier test.
+    """
     REDIRECTION.received[server,] = server
     return _described((server,), *settings)

@@ -1,12 +1,12 @@
-"""An asyncio event loop whose time jumps: nobody waits, and a day of sleeping takes a moment.
+"""An asyncio event loop with virtual time, in which sleeping takes no real time.
 
-While anything can run, its clock stands still. When all wait, it moves on to the next timer. Code
-in threads (`asyncio.to_thread`, `anyio.to_thread`) is waited for in real time.
+While callbacks are ready, the clock advances only by a tiny step per iteration. When every task is
+waiting, it jumps to the next timer. Code in threads (`asyncio.to_thread`, `anyio.to_thread`) is
+awaited in real time.
 
-A HOST is what tests call a process or a machine: every task that is started in it, and what these
-start, stands still together, as a process does that the system has stopped, or a laptop that is
-closed. What should have happened meanwhile happens afterwards, in order, with a later time on the
-clock.
+A `Host` represents one simulated process. Pausing it freezes all tasks that were started in it, and
+their descendants, as SIGSTOP would. When it resumes, its postponed callbacks run and see the later
+time.
 """
 
 from __future__ import annotations
@@ -33,29 +33,31 @@ Args = TypeVarTuple("Args")
 
 _HOST: ContextVar[Host | None] = ContextVar("folkmoot_host", default=None)
 _STALLED_S = 2.0
-"""Real time that is waited for a thread to wake a loop in which nothing else can happen."""
+"""How long, in real time, a loop without timers waits for I/O before it reports a deadlock."""
 _COLLECT_S = 10.0
-"""Garbage is collected each time that so much virtual time has passed."""
+"""The interval between garbage collections, in virtual time."""
 _TURN_S = 1e-5
-"""Time that a turn of the loop takes: so a task that looks again and again sees it pass."""
+"""The virtual time that one loop iteration takes, so that a busy-polling task sees time pass."""
 _PATIENCE_S = 0.5
-"""Threads that work for so long in real time, while nothing happens, do not keep time any more."""
+"""How long, in real time, busy threads can keep the virtual clock from jumping to the next
+timer.
+"""
 _THREADS_S = 0.001
-"""Real time that is waited at once for code in threads."""
+"""The polling interval, in real time, while the loop waits for threads."""
 ENDS_WITHIN_S = 60.0
-"""Virtual time that tasks have to end, once they are cancelled."""
+"""The virtual time that cancelled tasks are given to end."""
 _REPEAT_S = 1.0
-"""Real time after which a signal is sent again that has not ended the run."""
+"""The real time after which an interrupting signal is sent again if the run has not ended."""
 
 
 def run(function: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Run it as `asyncio.run` does, in virtual time.
+    """Run an async function like `asyncio.run`, but in virtual time.
 
-    Garbage is collected at the same moments in each run: what is closed when nobody has it any more
-    would else make a difference.
+    Garbage is collected at fixed virtual times, because finalizers close resources and would
+    otherwise make runs differ.
 
-    What the handler of a signal raises (Ctrl-C, pytest-timeout) cancels the function, and is raised
-    here.
+    If a signal handler raises, as for Ctrl-C or pytest-timeout, the function is cancelled and this
+    call raises that exception.
     """
 
     async def main() -> T:
@@ -74,7 +76,7 @@ def run(function: Callable[[], Coroutine[Any, Any, T]]) -> T:
         with interruption, asyncio.Runner(loop_factory=lambda: loop) as runner:
             try:
                 return runner.run(main())
-            finally:  # the runner cancels what is left, and would wait for it for ever
+            finally:  # limit the runner's wait for the remaining tasks that it cancels
                 loop.ends_at = loop.time() + ENDS_WITHIN_S
     finally:
         gc.unfreeze()
@@ -83,14 +85,16 @@ def run(function: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
 
 class _Interruption:
-    """Takes what the handlers of signals raise, and raises it when the run has ended.
+    """Catches an exception from a signal handler, and raises it after the run has ended.
 
-    Raised where it comes, it would hit any line of a server, a client or the event loop. These take
-    it for the failure of a callback or a machine and go on, or lose a step that others wait for. So
+    If raised immediately, the exception could interrupt any line of a server, a client or the event
+    loop. That code might mistake it for the failure of a callback or machine and continue, or lose
+    a step that other tasks wait for. The interruption therefore escalates:
 
-    1. the run's task is cancelled, between two steps;
-    2. if the run goes on, the signal is sent again and raises where it comes: a step does not end;
-    3. the third time, the loop is given up with all that is in it.
+    1. The main task is cancelled, between two callbacks.
+    2. If the run continues, the signal is sent again and raises immediately, which interrupts a
+    callback that never returns.
+    3. On the third signal, the event loop is abandoned with all its tasks.
     """
 
     def __init__(self, loop: VirtualLoop) -> None:
@@ -115,7 +119,7 @@ class _Interruption:
         self.check()
 
     def check(self) -> None:
-        """Raise what a handler has raised, if one has."""
+        """Raise the exception that a signal handler raised, if there is one."""
         if self._error is not None:
             raise self._error
 
@@ -136,7 +140,8 @@ class _Interruption:
         if self.count > 1:
             self.check()
         if self.task is not None:
-            self._loop.call_soon_threadsafe(self.task.cancel, context=Context())  # of no host
+            # An empty context belongs to no host, so a pause cannot postpone the cancellation.
+            self._loop.call_soon_threadsafe(self.task.cancel, context=Context())
 
     def _stop_repeating(self) -> None:
         if self._timer is not None:
@@ -144,7 +149,7 @@ class _Interruption:
 
 
 class Host:
-    """Tasks and callbacks that stand still together."""
+    """The tasks and callbacks of one simulated process, which are paused and resumed together."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -156,22 +161,23 @@ class Host:
         self._counts: Callable[[], bool] = lambda: True
 
     def enter(self, context: Context) -> Context:
-        """Make whatever is run in this context a part of it."""
+        """Assign everything that runs in `context` to this host, and return the context."""
         context.run(_HOST.set, self)
         return context
 
     def pause(self) -> None:
-        """Stand still from now on."""
+        """Postpone this host's callbacks until `resume`. Does nothing after `let_end`."""
         self.is_paused = not self._is_ending
 
     def let_end(self) -> None:
-        """Go on, and never stand still again."""
+        """Resume the host and ignore further pauses, so that its tasks can end."""
         self._is_ending = True
         self.resume()
 
     def resume(self, arrive: Callable[[], object] = lambda: None) -> None:
-        """Go on: with what was about to happen, then with what `arrive()` brings, then with the
-        timers that have run out. An event loop comes to them in this order as well.
+        """Resume the host and schedule its postponed work, in the order of a real event loop.
+
+        Ready callbacks come first, then the I/O that `arrive()` delivers, then expired timers.
         """
         self.is_paused = False
         held, self._held = self._held, []
@@ -184,11 +190,14 @@ class Host:
                 step.put_off()
 
     def after(self, steps: int, function: Callable[[], object], counts: Callable[[], bool]) -> None:
-        """Call `function()` before that step of a task, counting those where `counts()` is true."""
+        """Call `function()` just before this host's tasks take their `steps`-th step from now.
+
+        A step is counted only if `counts()` is true. A `steps` of 0 cancels the call.
+        """
         self._steps_left, self._then, self._counts = steps, function, counts
 
     def admit(self, step: _Step) -> bool:
-        """Whether a step may be done now; else it is kept until `resume`."""
+        """Return whether a callback may run now. If the host is paused, keep it for `resume`."""
         if self._steps_left and step.is_task and self._counts():
             self._steps_left -= 1
             if not self._steps_left:
@@ -199,7 +208,7 @@ class Host:
 
 
 class _Step:
-    """One callback of a host."""
+    """A scheduled callback that belongs to a `Host`, and is postponed while that is paused."""
 
     __slots__ = ("_args", "_callback", "_context", "_host", "_loop", "handle", "is_timer")
 
@@ -223,53 +232,53 @@ class _Step:
 
     @property
     def is_task(self) -> bool:
-        """Whether a task goes on in it, rather than a timer or a callback."""
+        """Whether the callback resumes a task."""
         return isinstance(getattr(self._callback, "__self__", None), asyncio.Task)
 
     def run(self) -> None:
-        """Call it, or hold it back."""
+        """Run the callback, or postpone it if its host is paused."""
         if self._host.admit(self):
             self._callback(*self._args)
 
     def put_off(self) -> None:
-        """Let it run in the next turn, unless it was cancelled meanwhile."""
+        """Schedule a postponed callback for the next iteration, unless it has been cancelled."""
         if not self.handle.cancelled():
             self._loop.call_soon(self._callback, *self._args, context=self._context)
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """The event loop (see the module). `time()` begins at 0."""
+    """An event loop whose clock starts at 0 and jumps to the next timer when it is idle."""
 
     def __init__(self) -> None:
         self._now_s = 0.0
         self._collect_at = _COLLECT_S
         self._jobs: set[object] = set()
         self.limiter: anyio.CapacityLimiter | None = None
-        """What counts the threads of anyio, which tells so only inside of a task."""
+        """anyio's thread limiter, saved here because it can be looked up only inside a task."""
         self.interruption = _Interruption(self)
         self.ends_at = math.inf
-        """When the tasks that are left are waited for no longer."""
+        """The virtual time at which the loop stops waiting for cancelled tasks, and raises."""
         super().__init__(_Selector(self))
 
     def time(self) -> float:
-        """Return the seconds that have passed in it."""
+        """Return the virtual time, in seconds since the loop was created."""
         return self._now_s
 
     def jump(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the virtual clock, and collect garbage if that is due."""
         self._now_s += seconds
         if self._now_s >= self._collect_at:
             gc.collect()
             self._collect_at = self._now_s + _COLLECT_S
 
     def waits_for_threads(self) -> bool:
-        """Whether a thread works for a task of this loop."""
+        """Return whether a worker thread is running a call for this loop."""
         return bool(self._jobs or (self.limiter and self.limiter.borrowed_tokens))
 
     def call_soon(
         self, callback: Callable[[*Args], object], *args: *Args, context: Context | None = None
     ) -> asyncio.Handle:
-        """Call it in the next turn (see asyncio), if its host does not stand still then."""
+        """Schedule a callback as asyncio does, but postpone it while its host is paused."""
         if context is None:
             context = copy_context()
         host = context.get(_HOST)
@@ -286,7 +295,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         *args: *Args,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Call it at that time (see asyncio), if its host does not stand still then."""
+        """Schedule a timer as asyncio does, but postpone it while its host is paused."""
         if context is None:
             context = copy_context()
         host = context.get(_HOST)
@@ -300,14 +309,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Args], T], *args: *Args
     ) -> asyncio.Future[T]:
-        """Run it in a thread (see asyncio); time stands still until it has ended."""
+        """Run a function in a thread. The virtual clock waits for it, for up to `_PATIENCE_S`."""
         future = super().run_in_executor(executor, func, *args)
         self._jobs.add(future)
         future.add_done_callback(self._jobs.discard)
         return future
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """End the threads (see asyncio), in real time."""
+        """Shut down the default executor, and wait for its threads in real time."""
         self._jobs.add(self)
         try:
             await super().shutdown_default_executor()
@@ -316,7 +325,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class _Selector(selectors.DefaultSelector):
-    """Looks at sockets as ever, and lets time jump instead of waiting."""
+    """A selector that polls real sockets, but advances the virtual clock instead of blocking."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         super().__init__()
@@ -340,7 +349,7 @@ class _Selector(selectors.DefaultSelector):
             found = super().select(_THREADS_S)
             if found or timeout is None or now_s - since_s < _PATIENCE_S:
                 return found
-            # A thread may wait for something in this loop, which waits for a timer.
+            # The thread may be waiting for a task that is waiting for a timer, so let time advance.
         else:
             self._waiting_since_s = None
         if timeout is None:
