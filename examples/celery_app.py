@@ -37,11 +37,11 @@ cluster = folkmoot.sync.open(require_url=True)
 
 @app.task
 def send_reminders() -> None:
-    """Every second, once in all."""
+    """Runs once per second, however many beat processes there are."""
     number = cluster.counter("reminders").add(1)
     print(f"reminder {number}", flush=True)
     charge.delay(f"invoice-{number}")
-    charge.delay(f"invoice-{number}")  # as happens: another part of the program asks for it as well
+    charge.delay(f"invoice-{number}")  # a duplicate task, which must not charge again
 
 
 @app.task

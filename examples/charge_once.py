@@ -1,18 +1,19 @@
-"""Charge each invoice once: a map that remembers, a lock with its fencing token, a fenced write.
+"""Charge each invoice once, using a lock, its fencing token and a map of receipts.
 
-    python examples/charge_once.py                           in memory, nothing else is needed
+    python examples/charge_once.py                                    in memory
     FOLKMOOT_URL=folkmoot://a,b,c python examples/charge_once.py      against a cluster
 
-Several workers go through the same invoices. The lock lets one at a time work on an invoice, and
-the map says what was charged. That would do, if no process ever stood still. One that is paused
-between taking the lock and charging the card wakes up when another has the lock already, and goes
-on. Two things stop it:
+Several workers process the same invoices. The lock admits one worker per invoice at a time, and the
+map records which invoices are charged. That alone is not enough: a worker can be paused after it
+acquires the lock, lose its session, and resume while another worker holds the lock. Fencing stops
+that stale worker in two places:
 
-- the bank, which is no part of the cluster, refuses tokens that are smaller than one it has seen;
-- the map refuses a write with `fence=` once that grant has ended.
+- The bank, which is outside the cluster, rejects a token lower than the highest that it has seen.
+- The map rejects a write with `fence=` once that grant has ended.
 
-And a worker that crashes after it has charged, and before it has said so in the map? The next one
-asks the bank first, with its own, greater token: so the answer cannot change behind its back.
+A worker can also crash after the charge but before it stores the receipt, so each worker first asks
+the bank for an existing charge. That request carries the new token, so no earlier holder can charge
+afterwards.
 """
 
 import random
@@ -32,11 +33,11 @@ class Receipt:
 
 
 class StaleToken(Exception):
-    """Somebody with a greater token was here."""
+    """The bank has already seen a higher fencing token."""
 
 
 class Bank:
-    """Stands for any other system. All that it has to do for us is to compare tokens."""
+    """An external service that supports fencing by remembering each invoice's highest token."""
 
     def __init__(self) -> None:
         self.charges: dict[str, Receipt] = {}
@@ -53,14 +54,14 @@ class Bank:
         return self.charges[invoice]
 
     async def _check(self, invoice: str, token: int) -> None:
-        await anyio.sleep(0.01)  # the way to the bank
+        await anyio.sleep(0.01)  # network latency
         if token < self._tokens.get(invoice, 0):
             raise StaleToken(f"token {token} for {invoice}, {self._tokens[invoice]} was here")
         self._tokens[invoice] = token
 
 
 async def charge(cluster: folkmoot.Cluster, bank: Bank, invoice: str, by: str) -> bool:
-    """Charge an invoice unless that was done; tell whether it was we who did it."""
+    """Charge an invoice unless it is already charged. Return whether this worker charged it."""
     receipts = cluster.map("receipts", Receipt)
     async with cluster.lock(f"invoice/{invoice}").hold(timeout=30) as held:
         if await receipts.contains(invoice):
@@ -79,7 +80,7 @@ async def work(cluster: folkmoot.Cluster, bank: Bank, name: str) -> None:
 
 
 async def wake_up_late(cluster: folkmoot.Cluster, bank: Bank) -> None:
-    """Go on with a lock that has passed to another, as a process does that was paused."""
+    """Keep using a lost lock, as a paused process would, and show that both writes fail."""
     lock = cluster.lock("invoice/2025-001")
     old = await lock.acquire()
     await lock.break_lock()  # as if our session had expired meanwhile

@@ -55,7 +55,7 @@ def visit(request: HttpRequest) -> JsonResponse:
 @transaction.atomic
 def sign_up(request: HttpRequest, name: str) -> JsonResponse:
     user = User.objects.create_user(name)
-    # Before the commit, a worker could take the job and not find the user.
+    # Enqueue after the commit. Otherwise a worker could take the job before the user exists.
     transaction.on_commit(lambda: welcomes.put(user.pk, timeout=5))
     return JsonResponse({"id": user.pk})
 

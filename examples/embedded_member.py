@@ -1,14 +1,14 @@
-"""Members of a cluster inside the application itself: no servers beside it.
+"""Embed the cluster's members in the application, so that it needs no separate servers.
 
     python examples/embedded_member.py                       three members in this process
     python examples/embedded_member.py ID DIRECTORY          one of three, in three terminals
 
-An application that runs three times or more can be its own cluster: each process embeds a `Node`,
-and its clients use all of them. Here they talk over TCP, on the loopback address; in earnest the
-list of members names three machines, and is the same on each.
+An application with three or more instances can form its own cluster. Each process embeds a `Node`,
+and its client can connect to any member. This example uses loopback addresses. In production, the
+member list names three hosts, and is the same on each.
 
-Leaving the `async with` stops a member gracefully: it hands leadership over first. The others go
-on, as long as they are a majority.
+Leaving the `async with` block stops a member gracefully, after it has transferred any leadership.
+The cluster stays available while a majority of its members are running.
 """
 
 import sys
@@ -48,7 +48,7 @@ class Application:
         )
 
     async def run(self, *, task_status: TaskStatus[anyio.CancelScope]) -> None:
-        """Run until cancelled; report the scope to cancel once the cluster is there."""
+        """Run until cancelled. Once the cluster is ready, pass the cancel scope to the caller."""
         with anyio.CancelScope() as scope:
             async with self.node, self.cluster as cluster:
                 await cluster.wait_ready()
@@ -68,7 +68,8 @@ async def three_members(members: tuple[folkmoot.Member, ...] = MEMBERS) -> None:
                 node_id = application.node.config.node_id
                 scopes[node_id] = await tasks.start(application.run)
 
-            async with anyio.create_task_group() as starting:  # a majority has to be there first
+            # Start the members concurrently, because none is ready until a majority is running.
+            async with anyio.create_task_group() as starting:
                 for application in applications:
                     starting.start_soon(start, application)
 

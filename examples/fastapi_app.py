@@ -34,7 +34,7 @@ Cluster = Annotated[folkmoot.Cluster, Depends(opened)]
 
 @app.post("/visits")
 async def visit(cluster: Cluster) -> dict[str, int]:
-    """Count a visit, over all workers and machines, before the visitor has gone."""
+    """Count a visit across all workers. The timeout limits the wait during an outage."""
     return {"visits": await cluster.counter("visits").add(1, timeout=5)}
 
 

@@ -37,7 +37,7 @@ flags = cluster.map("flags", Rollout).cached(timeout=5, follow=True)
 def checkout(user: int) -> dict[str, object]:
     try:
         rollout = flags.get("checkout", OFF)
-    except folkmoot.FolkmootError as error:  # an invalid edit, or no cluster since the start
+    except folkmoot.FolkmootError as error:  # the flag is invalid, or the view could not load
         app.logger.warning("using the default: %s", error)
         rollout = OFF
     return {"new": rollout.enabled and user % 100 < rollout.percent, "worker": os.getpid()}

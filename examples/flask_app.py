@@ -21,7 +21,11 @@ receipts = cluster.map("receipts")
 
 
 def charge_the_card(invoice: str, token: int) -> str:
-    """Stands for the payment service. It refuses tokens smaller than one that it has seen."""
+    """Pretend to call a payment service.
+
+    A real service must reject a fencing token lower than one that it has seen. It must also ignore
+    a repeated invoice, because a worker can crash before it stores the receipt.
+    """
     print(f"charged {invoice} with token {token}", flush=True)
     return f"receipt {token}"
 
@@ -38,5 +42,5 @@ def charge(invoice: str) -> dict[str, Any]:
 
 @app.errorhandler(folkmoot.FolkmootError)
 def unavailable(error: folkmoot.FolkmootError) -> tuple[dict[str, str], int]:
-    """The cluster could not be asked, or not in time: the caller may try again."""
+    """Report a Folkmoot error, such as a timeout or a lost lock, so that the caller retries."""
     return {"error": str(error)}, 503

@@ -49,7 +49,9 @@ def request_report(number: int) -> dict[str, int]:
 @celery.task
 def build_report(number: int, lease_id: str) -> None:
     """Build a report under the request's lock. Raises LeaseLost if the task starts too late."""
-    with cluster.find_lease(lease_id) as lease:  # renews it, and revokes it at the end
-        grant = cluster.lock(f"report/{number}").acquire(lease=lease)  # the same grant, at once
+    # The block renews the lease, and revokes it on exit, which releases the lock.
+    with cluster.find_lease(lease_id) as lease:
+        # The lease already holds the lock, so this returns its grant without waiting.
+        grant = cluster.lock(f"report/{number}").acquire(lease=lease)
         report = f"report {number}, built with token {grant.token}"
         cluster.map("reports").set(str(number), report, fence=grant)

@@ -1,18 +1,16 @@
-"""A replicated machine of one's own: a token bucket, which limits how often many processes act.
+"""A custom primitive: a token bucket that limits the combined rate of many processes.
 
     python examples/own_machine.py
 
-A machine is a plain class. Methods marked `@command` are reached only through the log and change
-the state, on every server alike; methods marked `@query` read it. It takes the road that the
-built-in primitives take: the servers are told its class, the client asks for it by name, and around
-that a proxy of a few lines gives it types.
+A state machine is a plain class. Its `@command` methods change the state, and run on every server
+in log order. Its `@query` methods only read. As with the built-in primitives, the servers register
+the class, clients open a resource by name, and a small proxy provides a typed API.
 
-Time is `context.time`, log time in milliseconds: no machine looks at a clock of its own, or the
-servers would disagree. It stands still while there is no leader.
+A machine must never read a clock, or the servers would disagree. It uses `context.time`, the log
+time in milliseconds, which does not advance while there is no leader.
 
-The server here is embedded in this process and keeps its log in a directory, so FOLKMOOT_URL does
-not matter: servers that run elsewhere would have to be told the class as well, with
-`Node(config, machines=[TokenBucket])`.
+This example embeds a server with a temporary directory, and ignores FOLKMOOT_URL. Separate servers
+must register the class too, as with `Node(config, machines=[TokenBucket])`.
 """
 
 import tempfile
@@ -25,9 +23,9 @@ import folkmoot
 
 
 class TokenBucket(folkmoot.Machine):
-    """Holds up to `burst` tokens and gets `per_second` new ones each second; full at the start.
+    """A bucket that starts with its maximum of `burst` tokens, and refills at `per_second`.
 
-    All is integers, in thousandths of a token, so that every server computes the same.
+    The level is an integer, in thousandths of a token, so every server computes the same value.
     """
 
     type_name = "example.token_bucket"
@@ -45,28 +43,28 @@ class TokenBucket(folkmoot.Machine):
 
     @folkmoot.command
     def take(self, context: folkmoot.Context, tokens: int) -> int:
-        """Take tokens and return 0; or take none, and return in how many ms to try again."""
-        if not 0 < tokens * 1000 <= self._full:  # before anything has changed
+        """Take tokens and return 0. If there are too few, return the milliseconds to wait."""
+        if not 0 < tokens * 1000 <= self._full:  # validate before changing any state
             raise folkmoot.LimitExceeded(f"{tokens} tokens: 1 to {self._full // 1000} can be taken")
         missing = tokens * 1000 - self._level_at(context.time)
         if missing > 0:
             return -(-missing // self._per_second)  # rounded up
-        context.accept()  # from here on, something changes
+        context.accept()  # after this, the command may change state but must not fail
         self._level, self._filled_at = -missing, context.time
         self._taken += tokens
         return 0
 
     @folkmoot.query
     def taken(self, context: folkmoot.QueryContext) -> int:
-        """Return how many tokens were taken in all."""
+        """Return the total number of tokens taken."""
         return self._taken
 
     def snapshot(self) -> list[int]:
-        """Return all of the state; the configuration is kept for us."""
+        """Return the whole state. The server stores the configuration separately."""
         return [self._level, self._filled_at, self._taken]
 
     def restore(self, data: list[int]) -> None:
-        """Take it back."""
+        """Restore the state that `snapshot` returned."""
         self._level, self._filled_at, self._taken = data
 
     def _level_at(self, time: int) -> int:
@@ -74,19 +72,19 @@ class TokenBucket(folkmoot.Machine):
 
 
 class RateLimiter:
-    """The proxy: what an application sees."""
+    """The proxy through which applications use a `TokenBucket`."""
 
     def __init__(self, cluster: folkmoot.Cluster, name: str, *, per_second: int, burst: int):
         config = {"per_second": per_second, "burst": burst}
         self._bucket = cluster.resource(TokenBucket, name, config)
 
     async def try_take(self, tokens: int = 1, *, timeout: float | None = None) -> float:
-        """Take tokens and return 0.0; or take none, and return in how many seconds to try again."""
+        """Take tokens and return 0.0. If there are too few, return the seconds to wait."""
         wait_ms = await self._bucket.command(TokenBucket.take, tokens, timeout=timeout)
         return wait_ms / 1000
 
     async def take(self, tokens: int = 1) -> None:
-        """Take tokens, as soon as there are enough."""
+        """Wait until there are enough tokens, and take them."""
         while True:
             wait = await self.try_take(tokens)
             if not wait:
@@ -94,7 +92,7 @@ class RateLimiter:
             await anyio.sleep(wait)
 
     async def taken(self) -> int:
-        """Return how many tokens were taken in all."""
+        """Return the total number of tokens taken."""
         taken, _ = await self._bucket.query(TokenBucket.taken)
         return taken
 
@@ -118,7 +116,7 @@ async def main() -> None:
                 await limiter.try_take(100)
             except folkmoot.LimitExceeded as error:
                 print(f"refused: {error}")
-        # The state is in the log: another server, or this one at its next start, goes on with it.
+        # Reopen the directory. The server rebuilds the bucket's state from the log.
         async with folkmoot.open(directory, machines=[TokenBucket]) as cluster:
             limiter = RateLimiter(cluster, "mails", per_second=20, burst=3)
             print(f"after a restart {await limiter.taken()} tokens are known to be taken")

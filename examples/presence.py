@@ -22,7 +22,7 @@ class Presence(folkmoot.Machine):
 
     @folkmoot.command
     def announce(self, context: folkmoot.Context, name: str, address: str, lease_ms: int) -> int:
-        """Add or replace a name. Owns the address (0) and the lease (1)."""
+        """Add or replace a name. The log entry owns the address (item 0) and lease (item 1)."""
         context.accept()
         self._drop(context, name)
         context.retain(2)
@@ -32,7 +32,7 @@ class Presence(folkmoot.Machine):
 
     @folkmoot.command
     def beat(self, context: folkmoot.Context, name: str, lease_ms: int) -> bool:
-        """Renew a lease, or return False if it has expired. Owns the lease (0)."""
+        """Renew a lease, or return False if it has ended. The log entry owns it as item 0."""
         if name not in self.addresses:
             return False
         context.accept()

@@ -1,16 +1,18 @@
-"""React to changes: feature flags that every process has at hand, and that follow a shared map.
+"""Watch a map, and react to each change, deletion and expiry.
 
-    python examples/react.py                                 in memory: flags are changed, and heard
-    FOLKMOOT_URL=folkmoot://a,b,c python examples/react.py            the same against a cluster
+    python examples/react.py                                 in memory
+    FOLKMOOT_URL=folkmoot://a,b,c python examples/react.py   against a cluster
 
-and, with FOLKMOOT_URL set, a program that listens until Ctrl-C, while another terminal changes
-flags with `folkmoot set flags dark-mode on` and `folkmoot del flags dark-mode`:
+With FOLKMOOT_URL set, you can also listen until Ctrl-C, while you run `folkmoot set flags dark-mode
+on` or `folkmoot del flags dark-mode` in another terminal:
 
     python examples/react.py listen
 
-A watch misses nothing and repeats nothing. Where that cannot be kept (the session was lost, the
-reader was too far behind) it says so with a `Resync`: everything, as it is now. The first change of
-`watch(initial=True)` is one, too, so the code that handles it is all that is needed to start.
+A watch delivers each change once, in order. If it cannot, as after a lost session or when the
+reader falls too far behind, it delivers a `Resync` with the map's current contents.
+`watch(initial=True)` also starts with a `Resync`, so the same code loads the initial state.
+
+If you need only the current values, use a cached view instead, as feature_flags.py does.
 """
 
 import sys
@@ -23,7 +25,7 @@ import folkmoot
 
 
 class Flags:
-    """What this process knows of the flags: to ask costs nothing, and needs no network."""
+    """A local copy of the flags, which can be read without a request to the cluster."""
 
     def __init__(self) -> None:
         self.revision = 0
@@ -34,12 +36,12 @@ class Flags:
         return self._values.get(name) == "on"
 
     async def reached(self, revision: int) -> None:
-        """Wait until the flags as of `revision`, or later, are known here."""
+        """Wait until the local copy has reached `revision`."""
         while self.revision < revision:
             await self._changed.wait()
 
     async def follow(self, cluster: folkmoot.Cluster) -> None:
-        """Keep in step with the map, for ever."""
+        """Apply the map's changes to the local copy until cancelled."""
         async with cluster.map("flags", str).watch(initial=True) as changes:
             async for change in changes:
                 match change:
@@ -67,7 +69,7 @@ async def main() -> None:
         revision = await shared.set("sale", "on", ttl=0.3)
         await flags.reached(revision)
         print("dark mode is", "on" if flags["dark-mode"] else "off")
-        await flags.reached(revision + 1)  # the next change: the sale's time is over
+        await flags.reached(revision + 1)  # the next change is the expiry of "sale"
         print("the sale is", "on" if flags["sale"] else "over")
         tasks.cancel_scope.cancel()
 

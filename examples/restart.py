@@ -1,6 +1,9 @@
-"""A program that is restarted without a gap: the next process leads where this one did.
+"""Hand leadership over to a replacement process during a restart.
 
-Start it, end it with SIGTERM or Ctrl-C, and start it again. Nobody else leads in between.
+    FOLKMOOT_URL=shared://./data python examples/restart.py
+
+Stop the program with SIGTERM or Ctrl-C, and start it again within 30 seconds. No other candidate is
+elected in between.
 """
 
 import os
@@ -11,13 +14,13 @@ import anyio
 import folkmoot
 
 OFFER = anyio.Path(os.environ.get("OFFER_FILE", "offer"))
-"""Where the next process finds it: a volume or directory that outlives this one."""
+"""The file that passes the offer to the next process. Its directory must survive the restart."""
 
 
 async def lead(cluster: folkmoot.Cluster) -> None:
     async with cluster.election("scheduler").lead(value=os.getpid()) as term:
         print("leads; fencing token", term.token, flush=True)
-        await anyio.sleep_forever()  # the work
+        await anyio.sleep_forever()  # the leader's work goes here
 
 
 async def main() -> None:
@@ -34,7 +37,7 @@ async def main() -> None:
 
 
 async def write(offer: str) -> None:
-    """Write it in one step, for its owner alone: it is a secret."""
+    """Save the offer atomically. It is a secret, so only the file's owner may read it."""
     beside = OFFER.with_name(f"{OFFER.name}.new")
     await beside.touch(mode=0o600)
     await beside.write_text(offer)

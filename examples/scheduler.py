@@ -1,16 +1,16 @@
-"""Exactly one scheduler among many workers: an election, and code that runs only while elected.
+"""Elect one scheduler among many workers, and run its code only while it is the leader.
 
     python examples/scheduler.py                             three workers in memory, for a moment
     FOLKMOOT_URL=folkmoot://a,b,c python examples/scheduler.py        the same against a cluster
 
-and, in several terminals, with FOLKMOOT_URL set, one worker each, until Ctrl-C or worse:
+With FOLKMOOT_URL set, you can also run one worker per terminal, and stop or kill the leader:
 
     python examples/scheduler.py NAME
 
-`run` campaigns for ever. Whenever this worker is elected it calls the function; when the leadership
-is lost, it cancels the call and campaigns again. So the function needs no look at the clock and no
-"am I still the leader?" in its loop. What it writes takes `fence=term`, and is refused once the
-term has ended, even where this process has not noticed yet.
+`run` campaigns until it is cancelled. It calls the function whenever this worker is elected. If the
+leadership is lost, it cancels the call and campaigns again, so the function need not check that it
+still leads. The function passes `fence=term` with each write, so the cluster rejects the write once
+the term has ended, even if this process has not noticed yet.
 """
 
 import sys
@@ -33,13 +33,13 @@ async def worker(cluster: folkmoot.Cluster, name: str) -> None:
                 print(f"  tick {number} by {name}")
                 await anyio.sleep(0.1)
         finally:
-            print(f"{name} has stopped")  # before anybody else starts
+            print(f"{name} has stopped")  # a transfer waits for this cleanup
 
     await cluster.election("scheduler", str).run(scheduler, value=name)
 
 
 async def three_workers() -> None:
-    """Run three of them, and let the leadership pass on, twice."""
+    """Run three workers, and transfer the leadership twice."""
     async with folkmoot.open() as cluster, anyio.create_task_group() as tasks:
         election = cluster.election("scheduler", str)
         async with election.watch() as changes:

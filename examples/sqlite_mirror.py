@@ -45,7 +45,8 @@ def main(path: str) -> None:
         db.executescript(SCHEMA)
         (position,) = db.execute("SELECT revision FROM position").fetchone()
         prices = cluster.map("prices")
-        prices.configure(history=100_000)  # a writer may have created the map already
+        # `map(history=)` applies only to a new map, and a writer may already have created this one.
+        prices.configure(history=100_000)
         with prices.watch(since=position).batches() as batches:
             for batch in batches:
                 with db:

@@ -1,15 +1,14 @@
-"""A test that finds what is wrong with how an application uses a lock.
+"""Use a simulated cluster to find a missing fencing token in an application.
 
-    pytest examples/test_withdrawals.py                       both tests; the one finds the bug
-    pytest examples/test_withdrawals.py --folkmoot-seed=N     repeat the schedule of one seed
+    pytest examples/test_withdrawals.py                       the first test finds the bug
+    pytest examples/test_withdrawals.py --folkmoot-seed=N     replay one seed
 
-Three workers take money from one account, under a lock. In a simulated cluster each of them is now
-and then stopped for some seconds, as by a garbage collector, a debugger, or a machine without
-memory. Its lock passes on meanwhile; and when it goes on, it writes the balance that it has read
-before.
+Three workers withdraw money from one account under a lock. The simulation sometimes pauses a worker
+for several seconds, as garbage collection, a debugger or swapping can. The worker's session expires
+and another worker acquires the lock. When the first resumes, it writes a stale balance.
 
-The lock cannot prevent that: nobody can stop a process that does not run. The bank can, if it is
-told the fencing token, and refuses those that are smaller than one it has seen.
+No lock can prevent this, because a paused process cannot learn that it has lost the lock. The bank
+can prevent it, by rejecting any fencing token lower than the highest that it has seen.
 """
 
 import asyncio
@@ -21,11 +20,11 @@ from folkmoot.testing import Simulation
 
 
 class StaleToken(Exception):
-    """Another worker was here since."""
+    """The bank has already seen a higher fencing token."""
 
 
 class Bank:
-    """Stands for the application's database. It is a system of its own, which no pause stops."""
+    """The application's database, which stays available while a worker is paused."""
 
     def __init__(self) -> None:
         self.balance = 100
@@ -35,7 +34,7 @@ class Bank:
     async def read(self, token: int) -> int:
         self._check(token)
         balance = self.balance
-        await asyncio.sleep(0.01)  # the way back
+        await asyncio.sleep(0.01)  # the response's network latency
         return balance
 
     async def write(self, balance: int, token: int) -> None:
@@ -51,7 +50,7 @@ class Bank:
 
 
 async def withdraw(bank: Bank, is_fenced: bool) -> None:
-    """Take 1 from the account, ten times: the application."""
+    """The application under test: try ten times to withdraw 1 from the account."""
     async with folkmoot.open() as cluster:
         for _ in range(10):
             try:
