@@ -48,6 +48,10 @@ class MemoryBudget(Reserve):
             return []
         return self._update(max(free_bytes - ENTRY_BYTES * unapplied, 0))
 
+    def capacity(self, used_bytes: int, free_bytes: int) -> int:
+        """Return how much memory the server can use in all before it reaches its reserve."""
+        return used_bytes + max(free_bytes - self.reserve_bytes, 0)
+
     def output_limit(self, bytes_max: int) -> int:
         """Return how much unsent output all client links may hold, up to `bytes_max`."""
         if self.shortage is None:

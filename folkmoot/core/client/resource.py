@@ -28,7 +28,7 @@ from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.client.resource_recipe import ResourceRecipe
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
-from folkmoot.core.diagnostics.usage_hints import warn
+from folkmoot.core.diagnostics.usage_hints import has_caller, warn
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -293,7 +293,8 @@ class Call(Awaited, Command, Generic[R]):
         if note and self.target.warns_of(note):
             self.target.note = note
             advice = configure_advice(self.target.type_name, self.target.config)
-            (self.target.warn or warn)(f"{self.target.settings_note(note)}; {advice}")
+            report = warn if has_caller() else self.target.warn or warn
+            report(f"{self.target.settings_note(note)}; {advice}")
 
 
 def configure_advice(type_name: str, config: Mapping[str, object]) -> str:

@@ -184,11 +184,25 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
     warnings.warn(text, category, stacklevel=level)
 
 
-def warn_here() -> Callable[[str], None]:
-    """Return a function that warns about the user's current line, from any task or thread."""
+def has_caller() -> bool:
+    """Return whether the application called into Folkmoot in this task, so `warn` can name a line.
+
+    It has not if the event loop runs a call on behalf of a thread, or as a task of its own.
+    """
+    package = _outside_frame().f_globals.get("__name__", "").partition(".")[0]
+    return package not in ("anyio", "trio", "uvloop") and package not in sys.stdlib_module_names
+
+
+def _outside_frame() -> Any:
     frame: Any = inspect.currentframe()
     while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame = frame.f_back
+    return frame
+
+
+def warn_here() -> Callable[[str], None]:
+    """Return a function that warns about the user's current line, from any task or thread."""
+    frame = _outside_frame()
     path, line, names = frame.f_code.co_filename, frame.f_lineno, frame.f_globals
 
     def warn_there(text: str) -> None:

@@ -155,9 +155,7 @@ class LimitSurvey:
             self._memory, self._measure_memory_at = self.memory(), now + LOG_INTERVAL_S
         if self._memory is not None:
             used, free = self._memory
-            yield usage_reading(
-                "memory", used, used + max(free - self._space.memory.reserve_bytes, 0)
-            )
+            yield usage_reading("memory", used, self._space.memory.capacity(used, free))
         if 0 < disk.data_capacity_bytes < _UNLIMITED_BYTES:
             yield usage_reading("disk", disk.data_bytes, disk.data_capacity_bytes)
         if (expires_at := self.certificate_expiry()) is not None:

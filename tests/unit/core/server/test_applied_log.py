@@ -2,6 +2,7 @@
 
 import itertools
 import random
+from unittest import mock
 
 import attrs
 import pytest
@@ -132,7 +133,7 @@ def test_a_member_that_cannot_keep_the_files_says_so_and_runs(obstacle):
     start(world, OLD)
     files = world[1].files
     if "link" in obstacle:
-        files.fail("link")
+        files.link = mock.Mock(side_effect=StorageError(obstacle))
     _, index, _ = break_and_compact(world, "a")
     if "low" in obstacle:
         files.capacity_bytes = files._used_bytes() + world[1].replica.space.disk.reserve_bytes // 2

@@ -28,7 +28,7 @@ def world() -> Conversation:
     [
         ([-1], "sessions: limit is -1: it must lie between 1 and"),
         (["all"], "sessions: limit is str, not int"),
-        ([1, 2], "sessions takes 0 to 1 arguments"),
+        ([1, 2, 3], "sessions takes 0 to 2 arguments"),
     ],
 )
 def test_an_operators_question_is_checked_like_a_command(
