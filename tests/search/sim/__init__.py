@@ -1,22 +1,22 @@
-"""The simulator: a whole cluster with its clients, its faults and its checks, from one seed.
+"""A deterministic simulator of a whole cluster, with its clients, faults and checks.
 
-Real are consensus, the replica's turn, sessions, multiplexer, all machines, the log's segments
-and the client's session code. Simulated are time, network, disks' power, and what applications do.
-Nothing here reads a clock, starts a thread or touches a file, and nothing depends on the order of a
-hash: a seed gives the same trace, byte for byte, on every machine.
+Raft, the server loop, sessions, the state machines, the log store and the client's session code are
+the real ones. Time, the network, disks and applications are simulated. A run uses no real clock,
+thread or file, and does not depend on hash order, so a seed gives the same trace on every host.
 
-    seed -> Options (options.py)      what can go wrong in this run, how often; printed
-         -> Simulation (simulation.py)
-              scheduler.py            virtual time: one heap of events; clocks that drift
-              network.py  links.py    streams that stall, break and come back; bare datagrams
-              disk.py  member.py      a server: LogStore on a disk in memory, and a Replica
-              housekeeping.py         what is done beside its loop: compactions, files of snapshots
-              client.py  application.py   a client: SessionClient, and somebody who uses it
-              nemesis.py              crashes, partitions, pauses, slow disks, transfers, ...
-              checks/                 one small checker per property, asked after every event
-         -> Outcome: SHA-256 of the trace, counters; or a Failure with the line that replays it
+A seed determines the `Options`, which a `Simulation` (called `world` in the other modules) runs.
+The result is an `Outcome` with the trace's hash, or a `Failure` with a command that replays the
+run. "True time" is the scheduler's time; each server and client sees only its own drifting clock. A
+"life" lasts from one start of a server or client until its next crash or stop.
 
-`campaign.py` runs many seeds, `shrink.py` makes a failing run small, `picture.py` draws one.
+Read docs/internals/simulation.md, and then the modules in this order:
 
-Start with `simulation.py`. The page for readers is docs/internals/simulation.md.
+    simulation.py, options.py            the phases of a run, and its mix of faults
+    scheduler.py                         virtual time and clocks
+    network.py, links.py, peer_link.py   connections that stall and break
+    member.py, disk.py, housekeeping.py  a server, its in-memory disk and its background jobs
+    client.py, application.py            a client and its random workload
+    nemesis.py                           fault injection
+    checks/                              one checker for each property
+    campaign.py, shrink.py, picture.py   run many seeds, minimize a failure, draw a run
 """

@@ -27,7 +27,7 @@ PROGRESS_EACH = 100
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run one seed or many; 1 if one fails, 2 if a long run covered too little."""
+    """Return the exit status: 1 if a seed fails, or 2 if many seeds had too little coverage."""
     parser = _parser()
     arguments = parser.parse_args(argv)
     if arguments.bug and arguments.bug not in TWINS:
@@ -126,7 +126,7 @@ def _run_many(arguments: argparse.Namespace) -> int:
     print(tally.table(time.perf_counter() - begun, arguments.jobs), end="\n\n")
     for result in tally.failed:
         print(f"- `{result.options.replay()}{_suffix(arguments)}`: {result.problem}")
-    # `--with` leaves some things out on purpose.
+    # `--with` disables some kinds of fault, so their counters may stay at zero.
     is_incomplete = tally.never and tally.seeds >= LONG_RUN and not arguments.changes
     if is_incomplete:
         print(f"- never happened: {', '.join(tally.never)}")
@@ -136,7 +136,7 @@ def _run_many(arguments: argparse.Namespace) -> int:
 
 
 def _suffix(arguments: argparse.Namespace) -> str:
-    """What a line that replays a run needs beside its options."""
+    """Return the part of the replay command that names the planted bug, if there is one."""
     return f" BUG={arguments.bug}" if arguments.bug else ""
 
 

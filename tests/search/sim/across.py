@@ -1,6 +1,6 @@
-"""What applications do across primitives: nest locks, wait for one of several, and transactions.
+"""A workload that spans primitives: nested locks, waiting for any of two locks, and transactions.
 
-Whether that went well is seen in the servers' state: see `tests/search/sim/checks/across.py`.
+`checks/across.py` checks the results in the replicated state.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ if TYPE_CHECKING:
 NESTED = ("inner", "outer", "outermost")
 EITHER = ("this", "that")
 SOLD = "sold"
-"""A counter of what is in the map and in the queue of that name with an "s"."""
+"""A counter that must equal the sizes of the map "sold names" and the queue "sold parcels"."""
 
 
 class AcrossWork:
-    """One application's task, which does one thing after the other.
+    """Models one sequential task of an application.
 
-    It gives back what it holds only where it waits for nothing: else a circle would resolve itself.
+    The task releases its locks only while it waits for none. Otherwise deadlocks would resolve
+    without being detected.
     """
 
     def __init__(self, application: Application) -> None:
@@ -38,13 +39,12 @@ class AcrossWork:
         self._parcels = make(f"{SOLD} parcels", "queue", 1, {})
         self._numbers = 0
         self._held: dict[Target, int] = {}
-        """With the number of the request that was granted."""
+        """Held lock -> the number of the request that was granted."""
         self._waiting: dict[Target, int] = {}
         self._asked: set[int] = set()
-        """Requests that have no answer yet."""
+        """The numbers of the acquire requests that have no response yet."""
 
     def start(self) -> None:
-        """Begin, if this run has it."""
         if self.client.world.options.across_rate:
             self._step_later()
 
@@ -75,7 +75,6 @@ class AcrossWork:
         client.wake()
 
     def drain(self) -> None:
-        """Give back everything."""
         if self._waiting:
             self._give_up()
         self._leave()
@@ -85,7 +84,7 @@ class AcrossWork:
         return self._numbers
 
     def _sell(self) -> None:
-        """Count something, and put it into a map and a queue: all, or none when all are sold."""
+        """Update a counter, a map and a queue atomically. All fail once the counter is full."""
         name = f"sold {self.client.name}.{self.client.life}.{self._number()}"
         parts: list[tuple[Target, str, tuple[Any, ...]]] = [
             (self._sold, "add", (1,)),
@@ -96,7 +95,7 @@ class AcrossWork:
         self.application._together(parts)
 
     def _ask(self, locks: list[Target], *, next_choice: bool = False) -> None:
-        """Ask for a lock, or for one of several."""
+        """Request the locks. With `next_choice`, the server must grant at most one of them."""
         choice = self._number() << NUMBER_BITS if next_choice else 0
         for lock in locks:
             request = self._waiting[lock] = choice | self._number()
@@ -133,34 +132,30 @@ class AcrossWork:
         if request >> NUMBER_BITS:
             self.client.world.trace.count("one of several granted")
             self._give_up()
-            if not self._asked:  # else one of them may still be granted
+            if not self._asked:  # otherwise a request in flight could still be granted
                 self._directory("choice_over", (request >> NUMBER_BITS,))
         else:
             self._directory("unblocked", (request,))
 
     def _give_up(self) -> None:
-        """Wait no more."""
         waiting, self._waiting = self._waiting, {}
         for lock, request in waiting.items():
-            if request not in self._asked:  # else it is withdrawn when it has an answer
+            if request not in self._asked:  # otherwise `_answered` withdraws it
                 self._call(lock, "withdraw", (request,))
                 self._directory("unblocked", (request,))
 
     def _leave(self) -> None:
-        """Give back what is held."""
         held, self._held = self._held, {}
         for lock, request in held.items():
             self._call(lock, "withdraw", (request,))
 
     def on_event(self, event: Event) -> None:
-        """Something was published to this session."""
         request = self._waiting.get(event.target)
         if event.kind == "grant" and event.payload[0] == request:
             self._granted(event.target)
             self.client.wake()
 
     def on_session_lost(self) -> None:
-        """Whatever was held is lost."""
         self._held.clear()
         self._waiting.clear()
         self._asked.clear()
@@ -169,8 +164,9 @@ class AcrossWork:
         self._call(self.client.core.targets.directory, name, args, then)
 
     def _call(self, target: Target, name: str, args: tuple[Any, ...], then: Any = None) -> None:
-        """Issue a command; what was not taken at all is tried again, one by one: some clients send
-        more at once than they may.
+        """Issue a command. Except for `acquire`, retry after any error but a `CommandError`.
+
+        Retries have random delays, because some clients exceed the server's window on purpose.
         """
 
         def again() -> None:

@@ -1,10 +1,8 @@
-"""What applications do with a client: a random mixture of everything that the machines offer.
+"""The main workload: random operations on counters, maps, a topic, locks and an election.
 
-Every step issues one operation or a small burst. Locks and elections are used as their proxies use
-them: claim, wait for the grant, hold it for a while (writing with it as a fence), give it back; a
-claim is sometimes withdrawn while it waits or as it is granted.
-
-`drain` begins the end of a run: nothing new is begun, what is held is given back.
+Each step issues one operation or a small burst. Locks and elections are used as their proxies use
+them: claim, wait for the grant, make fenced writes for a while, and release. A claim is sometimes
+withdrawn while it waits, or just as it is granted.
 """
 
 from __future__ import annotations
@@ -42,11 +40,11 @@ if TYPE_CHECKING:
 COUNTERS = ("hits", "misses")
 KEYS = ("a", "b", "c")
 OPEN_CALLS_MAX = 24
-"""An application waits when so many of its calls have no answer."""
+"""An application skips its steps while at least this many of its calls are pending."""
 
 
 class Call(Command):
-    """A command of an application, and what it does with the answer."""
+    """An application's command, with a callback (`then`) for its result."""
 
     __slots__ = ("args", "begun_at", "client", "is_cancelled", "name", "scope", "then")
 
@@ -75,16 +73,15 @@ class Call(Command):
 
     @property
     def was_decided(self) -> bool:
-        """Whether this is the answer of a machine, be it a refusal."""
+        """Whether the command was applied: it succeeded, or the replicated state rejected it."""
         return self.error is None or isinstance(self.error, CommandError | LeaseLost)
 
     def finished(self) -> None:
-        """The answer is here."""
         self.client.application.on_answer(self)
 
 
 class Ask(Query):
-    """A read of an application."""
+    """An application's query."""
 
     __slots__ = ("args", "begun_at", "behind", "client", "floor", "name")
 
@@ -102,24 +99,23 @@ class Ask(Query):
         self.args = args
         self.begun_at = client.world.scheduler.now
         self.floor = 0
-        """The index below which the answer must not lie; the checks' to set."""
+        """The lowest log index at which the query may be served. `ReadsSeeTheirPast` sets it."""
         self.behind: Call | None = None
-        """The last command that was issued before it."""
+        """The last command that the application issued before this query."""
 
     @property
     def was_refused(self) -> bool:
-        """Whether nothing was read. `checks/policy.py` judges the refusals by rules and quotas."""
+        """Whether overload or a tenant's policy rejected the query. See `checks/policy.py`."""
         is_by_policy = isinstance(self.error, PermissionDenied | LimitExceeded)
         return isinstance(self.error, Overloaded) or (is_by_policy and self.client.is_tenant)
 
     def finished(self) -> None:
-        """The answer is here."""
         self.client.application.on_answer(self)
 
 
 @attrs.define(eq=False)
 class Claim:
-    """A lock or an election as one application uses it."""
+    """One application's view of its claim on a lock or an election."""
 
     target: Target
     state: str = "idle"
@@ -129,7 +125,7 @@ class Claim:
 
 
 class Application:
-    """The user of one client."""
+    """Issues the workload through one client, and reports the results to the checkers."""
 
     def __init__(self, client: SimClient, rng: random.Random) -> None:
         self.client = client
@@ -141,7 +137,7 @@ class Application:
         make = client.core.targets.make
         self.counters = [make(name, "counter", 1, {}) for name in COUNTERS]
         self.pair = [make(name, "counter", 1, {}) for name in ("left", "right")]
-        """Two that are only added to together."""
+        """Two counters that are only incremented in one transaction, and so must stay equal."""
         self.map = make("map", "map", 1, {})
         self.guarded = make("guarded", "map", 1, {})
         self.topic = make("topic", "topic", 1, {"count": 5})
@@ -157,7 +153,6 @@ class Application:
         self._leases = LeaseWork(self)
 
     def start(self) -> None:
-        """Begin to work."""
         self._step_later()
         FragileWork(self).start()
         self.primitives.start()
@@ -167,7 +162,10 @@ class Application:
         self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)
 
     def repeat(self, rate: float, act: Callable[[], None]) -> None:
-        """Do something so many times a second, at random, while this application works."""
+        """Call `act` at random times, about `rate` a second, until a crash or `drain`.
+
+        A call is skipped if the client is paused or has too many pending operations.
+        """
         client = self.client
 
         def step() -> None:
@@ -181,7 +179,7 @@ class Application:
             client.world.scheduler.after(self.rng.expovariate(rate), step)
 
     def drain(self) -> None:
-        """Begin nothing new, and give back what is held."""
+        """Stop starting new work, and release all locks and leaderships."""
         self.is_draining = True
         for claim in self.claims:
             if claim.state == "held":
@@ -246,12 +244,13 @@ class Application:
             self._call(counter, "wait_for", (self._request, rng.randint(0, 200), None))
 
     def _count_both(self) -> None:
-        """Add to both of a pair; one time in three something is refused beside them."""
+        """Increment both counters of `pair` in a transaction, which is sometimes made to fail."""
         parts: list[tuple[Target, str, tuple[Any, ...]]] = [
             (target, "add", (1,)) for target in self.rng.sample(self.pair, 2)
         ]
         if self.rng.random() < 0.3:
-            refused = self.map, "set", ("a", b"", -1, 1 << 40)  # it has no such version
+            # expects a version that never exists
+            refused = self.map, "set", ("a", b"", -1, 1 << 40)
             parts.insert(self.rng.randrange(3), refused)
         self._together(parts)
 
@@ -282,7 +281,7 @@ class Application:
             self._call(self.map, "set", ("short", value, rng.randint(50, 1500)))
 
     def _write_many(self, value: bytes) -> None:
-        """Several keys by one command; most die one by one, and some have a time to live."""
+        """Set several keys in one command. They later expire or are overwritten separately."""
         rng = self.rng
         if rng.random() < 0.5:
             self._call(self.map, "set_many", (dict.fromkeys(KEYS[1:], value),))
@@ -293,7 +292,7 @@ class Application:
         self._call(self.map, "set_many", (dict.fromkeys(keys, padded), ttl))
 
     def _use_till(self) -> None:
-        """Call the machine that is being upgraded, sometimes as only its new release allows."""
+        """Call the machine that is being upgraded. Only its new release has `refund`."""
         till = self.client.core.targets.make("till", "till", 1, {})
         self._call(till, "refund" if self.rng.random() < 0.15 else "sell", ())
 
@@ -315,7 +314,7 @@ class Application:
             self._ask_for_both(locks)
         elif claim.state == "idle":
             if claim.token and self.rng.random() < 0.2:
-                self._fenced_write(claim)  # its time is over, and it does not know
+                self._fenced_write(claim)  # with the stale token of an earlier grant
             self._ask_for(claim)
         elif claim.state == "waiting" and self.rng.random() < 0.4:
             self._withdraw(claim)
@@ -334,7 +333,7 @@ class Application:
             self._call(claim.target, "campaign", args, then)
 
     def _ask_for_both(self, claims: list[Claim]) -> None:
-        """Claim two locks at once, in whatever order."""
+        """Claim two locks in one transaction, in random order."""
         timeout_ms, claims = self.rng.choice((None, 0, 200, 1000)), self.rng.sample(claims, 2)
         for claim in claims:
             self._request += 1
@@ -391,7 +390,7 @@ class Application:
         self._call(claim.target, "withdraw", (claim.request,), self._then(claim, self._left))
 
     def _left(self, claim: Claim, call: Call) -> None:
-        if isinstance(call.error, Overloaded):  # not taken at all: the claim is still there
+        if isinstance(call.error, Overloaded):  # not applied, so the claim still exists
             self._withdraw(claim)
             self.client.wake()
         else:
@@ -432,13 +431,13 @@ class Application:
             self.client.world.scheduler.after(self.rng.random() * 0.05, self._abandon, call)
 
     def probe(self) -> None:
-        """One command and one read, at the end of a run."""
+        """Issue one command and one query, to show that the cluster serves this client."""
         self._call(self.counters[0], "add", (1,))
         self._ask(self.counters[0], "get", (), Consistency.LINEARIZABLE)
         self.client.wake()
 
     def _abandon(self, call: Call) -> None:
-        """The caller gives up: the call is taken back if it was not sent, else it is cancelled."""
+        """Abandon a pending call: withdraw it if it is unsent, and otherwise cancel it."""
         if call in self.pending and self.client.is_alive:
             self.client.world.trace.count("calls abandoned")
             if self.client.core.pipeline.withdraw(call):
@@ -457,10 +456,9 @@ class Application:
         self.client.world.checks.asked(self.client, ask)
         self.client.core.read(ask)
 
-    # -- what comes back -----------------------------------------------------------------------
+    # -- results and events --------------------------------------------------------------------
 
     def on_answer(self, operation: Call | Ask) -> None:
-        """A call or a read has ended."""
         world = self.client.world
         assert operation in self.pending, f"{operation.name} was answered twice, or after it ended"
         del self.pending[operation]
@@ -477,14 +475,13 @@ class Application:
             world.trace.count("commands cancelled")
         if error is None and operation.target.type_name in TABLES:
             world.trace.count(f"commands ok: {operation.target.type_name}")
-        if operation.target.name == "left" and operation.was_decided:  # one of a pair
+        if operation.target.name == "left" and operation.was_decided:  # once for each transaction
             world.trace.count("transactions done" if error is None else "transactions refused")
         world.checks.answered(self.client, operation)
         if operation.then is not None and not isinstance(error, SessionEnded):
             operation.then(operation)
 
     def on_event(self, event: Event) -> None:
-        """Something was published to this session."""
         world = self.client.world
         world.trace.add("event", self.client.name, event.index, event.kind)
         world.trace.count("events delivered")
@@ -500,7 +497,6 @@ class Application:
                 claim.state = "idle"
 
     def on_session_lost(self) -> None:
-        """Whatever was owned is lost."""
         self._across.on_session_lost()
         self._leases.on_session_lost()
         for claim in self.claims:
@@ -509,7 +505,7 @@ class Application:
             claim.state = "idle"
 
     def on_crash(self) -> None:
-        """The client is gone: nobody learns what became of its calls."""
+        """Report the crashed client's pending commands as having unknown outcomes."""
         world = self.client.world
         for operation in self.pending:
             if isinstance(operation, Call):

@@ -1,4 +1,4 @@
-"""Many seeds, on all cores, and what came of them. A failing seed is noted, and the rest go on."""
+"""Run many seeds in parallel and sum up the results. A failing seed does not stop the others."""
 
 from __future__ import annotations
 
@@ -23,24 +23,22 @@ from tests.search.sim.simulation import Failure, Outcome, simulate
 from tests.search.sim.trace import APPLIED, SOMETIMES
 
 LONG_RUN = 300
-"""From so many seeds on, each counter must have counted."""
+"""A campaign of at least this many seeds must hit every counter in `SOMETIMES`."""
 SAMPLE_MIN = 20
 """From this many seeds on, each check of availability must have applied in half of them."""
 REPEAT_EACH = 100
-"""One seed in so many is run again, in a new process in which strings hash differently."""
+"""Seeds divisible by this are rerun under another PYTHONHASHSEED, to check determinism."""
 CPU_S_MAX = 300
-"""A run that takes longer is in an endless loop: the usual one takes a second or two."""
+"""A run that uses more CPU seconds is assumed to loop forever. A typical run takes one or two."""
 _AHEAD = 4
-"""Runs handed out per process, so that none idles while a long one is waited for."""
+"""Runs queued for each process, so that no process idles while the parent waits for a long run."""
 _SHOWN = ("elections", "crashes", "partitions", "entries committed", "snapshots installed")
 _RATED = ("elections", "crashes", "entries committed")
-"""Seeds a second would rise with shorter runs, too. These would not."""
+"""Counters reported per CPU second. Unlike seeds per second, they do not reward shorter runs."""
 
 
 @attrs.define
 class Result:
-    """What came of one seed."""
-
     options: Options
     outcome: Outcome | None = None
     problem: str = ""
@@ -54,7 +52,7 @@ def with_bug(name: str) -> AbstractContextManager[None]:
 
 
 def run_all(runs: Iterable[Options], jobs: int, bug: str = "") -> Iterator[Result]:
-    """Yield results in order: wherever this is stopped, all seeds up to there are done."""
+    """Yield results in input order, so that an interrupted campaign has no gaps in its seeds."""
     with ProcessPoolExecutor(jobs, get_context("spawn"), _prepare_process) as processes:
         under_way: deque[Future[Result]] = deque()
         for options in runs:
@@ -71,7 +69,7 @@ def _prepare_process() -> None:
 
 
 def collect_rarely() -> None:
-    """Most of what a run makes lives until its end: call `gc.collect` between runs."""
+    """Make garbage collection rare, as most objects live for a whole run. Collect between runs."""
     gc.freeze()
     gc.set_threshold(500_000)
 
@@ -96,7 +94,7 @@ def _run(options: Options, bug: str) -> Result:
 
 
 def repeat(outcome: Outcome) -> str:
-    """Run again under another hash seed; say what is wrong, if anything."""
+    """Rerun under another hash seed. Return an error text if the trace differs, and "" if not."""
     hash_seed = str((outcome.options.seed + 1) % (1 << 32))
     again = subprocess.run(
         [
@@ -124,7 +122,7 @@ class Tally:
     first: int
     seeds: int = 0
     clusters: int = 0
-    """The seeds that have checks of availability: runs on one host do not."""
+    """The number of seeds with availability checks, which is all but the one-host runs."""
     repeated: int = 0
     events: int = 0
     simulated_s: float = 0.0
@@ -135,7 +133,6 @@ class Tally:
     failed: list[Result] = attrs.field(factory=list)
 
     def add(self, result: Result) -> None:
-        """Count one more."""
         self.seeds += 1
         self.clusters += not result.options.one_host
         self.repeated += result.was_repeated
@@ -150,13 +147,13 @@ class Tally:
 
     @property
     def rarely_applied(self) -> list[str]:
-        """The checks that applied in fewer than half of the seeds, once there are enough."""
+        """The checks that applied in under half of the cluster runs. Empty below `SAMPLE_MIN`."""
         rare = [name for name in APPLIED if 2 * self.applied[name] < self.clusters]
         return rare if self.seeds >= SAMPLE_MIN else []
 
     @property
     def never(self) -> list[str]:
-        """What should happen sometimes, and has not."""
+        """The counters in `SOMETIMES` that no seed has hit."""
         return [name for name in SOMETIMES if not self.counts[name]]
 
     def table(self, elapsed_s: float, jobs: int) -> str:

@@ -1,8 +1,8 @@
-"""A client: the real SessionClient with a loop of its own, and the application that uses it.
+"""A simulated client: the real `SessionClient`, its event loop and its application.
 
-The loop mirrors core/client/client.py: what has arrived is taken, time passes, and everything that
-shall happen is performed. A client that crashes is gone with all that it knew; another one starts
-later under its number, with a session of its own.
+The loop mirrors core/client/client.py: it handles input, advances time and performs the resulting
+effects. A crashed client loses all its state. Its replacement has the same number and a new
+session.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 FRAME_BYTES_MAX = 64 << 20
 TOLD_S = 1.0
-"""A client that is served hears of a new address within this time."""
+"""A connected client learns a server's new address within this time."""
 
 
 class SimClient:
-    """One life of one client."""
+    """One client process, from its start until it crashes or the run ends."""
 
     def __init__(self, world: Simulation, number: int, life: int, clock: Clock) -> None:
         self.world = world
@@ -59,9 +59,9 @@ class SimClient:
         if options.small_limits and world.random(f"greed {number}.{life}").random() < 0.3:
             _make_greedy(self.core.pipeline)
         self.session_id = 0
-        """The session that the present notices are about."""
+        """The session whose notices are being delivered. `core` may already have a newer one."""
         self.connections: dict[int, Connection] = {}
-        """By the numbers that the session gives them."""
+        """Connections and connection attempts, by the number that `core` assigned to each."""
         self._connected_session = 0
         self._is_holding = False
         self._served_at = world.scheduler.now
@@ -71,7 +71,7 @@ class SimClient:
         self._timer = Timer(world.scheduler, self._on_timer)
         self.is_tenant = number >= options.clients
         self.identity = ""
-        """What its certificate would say."""
+        """The identity that servers see, in place of a TLS certificate."""
         if options.policy_rate:
             self.identity = TENANTS[number - options.clients] if self.is_tenant else OPERATOR
         usual = Operator if options.policy_rate else world.application_type
@@ -83,18 +83,18 @@ class SimClient:
 
     @property
     def connection(self) -> Connection | None:
-        """The one that carries the session, or is to."""
+        """The connection that carries the session, or is being opened to carry it."""
         return self.connections.get(self.core.connector.number)
 
-    # -- what arrives --------------------------------------------------------------------------
+    # -- input ---------------------------------------------------------------------------------
 
     def on_connected(self, connection: Connection) -> None:
-        """An attempt has succeeded."""
+        """Queue a successful connection attempt for the next turn."""
         self._inbox.append((connection.number, None, "connected"))
         self.wake()
 
     def on_bytes(self, connection: Connection, data: bytes | None) -> None:
-        """Bytes have arrived, or the end of the connection."""
+        """Queue received bytes for the next turn. None means that the connection has closed."""
         number = connection.number
         if not self.is_alive or number not in self.connections:
             return
@@ -106,7 +106,7 @@ class SimClient:
         self.wake()
 
     def wake(self) -> None:
-        """Something has arrived, or was issued: turn at once."""
+        """Schedule a turn of the client's loop for the current time."""
         self._timer.set(self.world.scheduler.now)
 
     # -- the loop ------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ class SimClient:
 
     @property
     def is_stranded(self) -> bool:
-        """Whether all servers went elsewhere while it was away, so that nobody could tell it."""
+        """Whether all servers changed address while the client was too cut off to learn of it."""
         world, addresses = self.world, self.core.connector.addresses
         known = {*addresses.cluster.given, *addresses._advertised}
         present = [one.config.member().client_address for one in world.members.values()]
@@ -202,7 +202,7 @@ class SimClient:
     # -- faults --------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        """End at once; the session lives on until it expires."""
+        """Kill the client. Its session stays open on the servers until it expires."""
         self.is_alive = False
         self.world.trace.add("client crash", self.name)
         self.world.trace.count("clients crashed")
@@ -211,25 +211,24 @@ class SimClient:
         self.application.on_crash()
 
     def pause(self) -> None:
-        """Stand still; the session may expire meanwhile."""
+        """Suspend the client's loop. Its session may expire meanwhile."""
         self.is_paused = True
         self.world.trace.add("client pause", self.name)
         self.world.trace.count("clients paused")
 
     def resume(self) -> None:
-        """Go on."""
         if self.is_alive and self.is_paused:
             self.is_paused = False
             self.world.trace.add("client resume", self.name)
             self.wake()
 
     def is_expired(self) -> bool:
-        """Whether its own clock says that whatever the session owned is lost."""
+        """Whether the session's local deadline has passed on the client's own clock."""
         return self.core.local_deadline <= self.clock.now()
 
 
 def _make_greedy(pipeline: Pipeline) -> None:
-    """Let a client send more at once than the servers have said that they take."""
+    """Make a client use twice the command window that the servers allow."""
     keep_to, repeat_frames = pipeline.apply_limits, pipeline.resend_frames
 
     def keep_to_more(limits: LimitsConfig, frame_bytes: int) -> None:
@@ -237,7 +236,7 @@ def _make_greedy(pipeline: Pipeline) -> None:
         pipeline.window *= 2
 
     def repeat_in_frames_that_fit(session_id: int, event_index: int) -> list[bytes]:
-        """One frame of more than the servers' window would be refused for ever."""
+        """Keep each resent frame within the real window, or it would be rejected forever."""
         usual = pipeline.frame_operations
         pipeline.frame_operations = min(usual, pipeline.window // 2)
         frames = repeat_frames(session_id, event_index)

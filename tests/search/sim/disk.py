@@ -1,8 +1,8 @@
-"""A member's disk: the real LogStore on a disk in memory, one group of writes after another.
+"""A member's disk: the real `LogStore` on in-memory files.
 
-The order of a group is the product's: it is written, then synced, then consensus is told. Crashes
-happen between any two of these, and at any operation inside. What is done beside the log is in
-housekeeping.py. The disk itself outlives the member's lives; the LogStore is made anew in each.
+As in production, each group of writes is written, then synced, and then reported to Raft. A crash
+can occur between these steps, or at any file operation within them. The files survive a restart,
+and the `LogStore` is reopened. Background jobs are in `housekeeping.py`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class FixedFiles(MemoryFiles):
 
 
 class SimDisk:
-    """What survives a member's crash, and the port through which its replica writes."""
+    """Holds a member's files across crashes, and implements its replica's storage interface."""
 
     def __init__(self, member: Member, rng: random.Random) -> None:
         self.member = member
@@ -56,7 +56,7 @@ class SimDisk:
         self.hung_until = 0.0
         """No sync returns before this time."""
         self.is_busy = False
-        """A group is written, and not synced yet."""
+        """Whether a group of writes has been written but not yet synced."""
         self._queue: list[Write] = []
 
     @property
@@ -66,7 +66,7 @@ class SimDisk:
 
     @property
     def slow_s(self) -> float:
-        """How much longer a sync takes at the moment, at least."""
+        """The minimum extra delay that faults currently add to a sync."""
         return self._slow_s or (HUNG_POLL_S if self.is_hung else 0.0)
 
     @slow_s.setter
@@ -74,14 +74,15 @@ class SimDisk:
         self._slow_s = seconds
 
     def open(self, config: StorageConfig, identity: Identity) -> bool:
-        """Recover; False if a fault came in between. Raises StorageCorrupt, which is never right:
-        nothing here damages what was durable.
+        """Recover the log store. Return False if an injected fault interrupts the recovery.
+
+        `StorageCorrupt` propagates and fails the run, because no fault damages durable data.
         """
         self._queue, self.is_busy = [], False
         housekeeping_rng = random.Random(self.rng.random())
         options = self.member.world.options
         if options.encrypts:
-            # Where servers compact, each start may be a rotation.
+            # If servers compact, each start may rotate the encryption key.
             keys = self.rng.sample(KEYS, len(KEYS)) if options.compacts else KEYS
             self.files.keyring = Keyring(keys, random_bytes=self.member.world.salts.randbytes)
         with self._faults() as whole:
@@ -97,7 +98,7 @@ class SimDisk:
         return bool(whole)
 
     def close(self, record_stop: Callable[[], None]) -> None:
-        """Close, as a graceful stop does; a fault may come in between."""
+        """Sync and close the store for a graceful stop. An injected fault may interrupt this."""
         with self._faults():
             record_stop()
             self.store.sync()
@@ -107,7 +108,10 @@ class SimDisk:
 
     @contextlib.contextmanager
     def _faults(self) -> Iterator[list[bool]]:
-        """While no replica runs, a fault only ends what is under way."""
+        """Absorb injected faults during opening or closing, when there is no replica to crash.
+
+        The block can append to the yielded list to show that it ran to its end.
+        """
         trace = self.member.world.trace
         try:
             yield []
@@ -127,43 +131,40 @@ class SimDisk:
             raise Violation(f"LogHasSpace: server {self.member.name} filled its own disk: {error}")
 
     def calm(self) -> None:
-        """No faults from now on."""
+        """Cancel all injected disk faults."""
         self.slow_s = self.hung_until = 0.0
         self.files.cut_power_at, self.files.capacity_bytes = None, self._capacity_bytes
         self.files._failures.clear()
 
     def cut_power_soon(self, operations_max: int) -> None:
-        """Let the power go at one of the next operations."""
+        """Cut the power at a random one of the next `operations_max` file operations."""
         self.files.cut_power_at = self.files.operations + self.rng.randint(1, operations_max)
 
     def limit(self, free_bytes: int | None) -> None:
-        """Leave so much of the disk free; None: it has no end."""
+        """Set the capacity so that `free_bytes` are free. None makes the disk unlimited."""
         self.files.capacity_bytes = None
         if free_bytes is not None:
             used_bytes = sum(map(self.files.size, self.files.contents()))
             self.files.capacity_bytes = used_bytes + free_bytes
 
-    # the replica's port
+    # The storage interface that the replica calls
 
     def submit(self, writes: Sequence[Write]) -> bool:
-        """Take the next writes; they are done after this turn."""
+        """Queue writes for the end of this turn. Return whether they will be synced inline."""
         self._queue.extend(writes)
         return self.member.world.options.inline_sync and not (self.slow_s or self.is_busy)
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
-        """Read batches back."""
         self.member.world.trace.count("log reads")
         return self.store.read(first_index, bytes_max)
 
     def usage(self) -> DiskUsage:
-        """Measure the directory and its disk."""
         return self.store.usage()
 
     def status(self) -> dict[str, Any]:
-        """Plain data for operators."""
         return self.store.status()
 
-    # what the world does
+    # Called by the simulator
 
     def work(self) -> None:
         """Write the next group if the disk is idle; the sync comes later, or at once if inline."""
@@ -217,7 +218,7 @@ class SimDisk:
             member.on_durable(number)
 
     def failed(self, error: Exception) -> None:
-        """Fail-stop: the member ends here. A power cut takes what was not synced."""
+        """Crash the member after an injected disk fault. Any other error fails the run."""
         self._check_space(error)
         if isinstance(error, PowerCut):
             self.member.world.trace.count("crashes inside a disk operation")

@@ -1,11 +1,11 @@
-"""Random commands to all primitives, as their tables have them: see `tests/support/tables`.
+"""Random commands for every primitive, drawn from `tests/support/tables`.
 
-Nobody here knows what their answers should be. What they are held to is what holds for all: each
-server comes to the same state, answers and events, also one that was restored in between; each
-command takes effect once; what a session owned goes with it.
+No model predicts the results, so only the general properties are checked. All servers, including
+restored ones, produce the same state, results and events. Each command takes effect once, and an
+ended session owns nothing.
 
-Map, lock, election, counter and topic are among them, under names of their own: the application
-itself, whose answers are checked, uses only some of their commands.
+The primitives of `application.py` are included under separate resource names, because that workload
+uses only some of their commands.
 """
 
 from __future__ import annotations
@@ -21,24 +21,23 @@ if TYPE_CHECKING:
     from tests.search.sim.application import Application, Call
 
 PREFIX = "any "
-"""Of the names of these resources. Checks that follow the application's ways leave them alone."""
+"""The name prefix of resources that get random commands. Models of the main workload skip them."""
 
 
 class PrimitiveWork:
-    """What one application does with them."""
+    """Sends one application's random commands to five of the primitive types."""
 
     def __init__(self, application: Application) -> None:
         self.application = application
         self.client = application.client
         world = self.client.world
         self.rng = world.random(f"primitives {self.client.name}.{self.client.life}")
-        # All clients use the same few of them, so that they meet.
+        # All clients draw the same types, so that they contend for the same resources.
         self._kinds = world.random("primitives").sample([*TABLES], 5)
         self._targets: dict[str, Target] = {}
         self._numbers = [0]
 
     def start(self) -> None:
-        """Begin, if this run has it."""
         if self.client.world.options.primitive_rate:
             self._step_later()
 
@@ -64,7 +63,7 @@ class PrimitiveWork:
             config = TABLES[kind].configs[0]
             self._targets[kind] = client.core.targets.make(PREFIX + kind, kind, 1, config)
         operations = TABLES[kind].operations(rng, rng.choice(self._numbers))
-        if kind in HISTORY_TYPES:  # `map_history.py` configures one
+        if kind in HISTORY_TYPES:  # `map_history.py` covers configuring a history
             operations = [one for one in operations if one[0] != "folkmoot_configure"]
         name, args = rng.choice(operations)
         self.application._call(self._targets[kind], name, tuple(args), self._answered, scope)

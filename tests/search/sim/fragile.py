@@ -1,8 +1,8 @@
-"""A machine that fails when it is told to, in every way there is, and clients that tell it.
+"""A state machine that fails on request in many ways, and a workload that makes it fail.
 
-Its resource breaks on all servers and is deleted and made anew. Some servers that start again have
-a MENDED machine, as after a repair: it does not fail at old entries, as far as the findings about
-all of them are in the log. What such a server applies again must come to the same state.
+A failure breaks the resource on all servers, and clients then delete and recreate it. Some servers
+restart with a "mended" machine, as after a bug fix. It no longer fails at old entries whose faults
+are recorded in the log. Such a server must still replay the log to the same state.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 
 HOW = ("raise", "refuse", "answer", "data", "twice", "deadline", "end", "cut", "idle", "save")
 SLIPPING = ("raise", "deadline", "end", "cut")
-"""Where it is called with a context, it does before whatever no machine may: "cut:retain twice"."""
+"""Failure modes that first misuse the context with one of `FAULTS`, as in "cut:retain twice"."""
 
 
 class Fragile(Machine):
-    """Things by key, each with a deadline; who watches is told of them. `put` says how it fails."""
+    """Stores expiring keys and notifies watchers. The `how` argument of `put` selects a failure."""
 
     type_name = "fragile"
     retention = Retention.ENTRIES
     mended_up_to: ClassVar[int] = 0
-    """It does not fail at the entries up to this one."""
+    """Commands and callbacks do not fail at log indexes up to and including this one."""
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
@@ -46,7 +46,7 @@ class Fragile(Machine):
 
     @command
     def put(self, context: Context, key: str, how: str) -> Any:
-        """Keep a thing for a while, and fail now or later."""
+        """Store a key for 300 ms. Depending on `how`, fail now or in a later callback."""
         context.publish(self.watchers, "put", key)
         context.retain()
         if key in self.things:
@@ -70,23 +70,20 @@ class Fragile(Machine):
 
     @command
     def watch(self, context: Context) -> None:
-        """Be told of what is put; not an item, as a server may not know it after a start."""
+        """Subscribe the session. Watchers are saved by `remainder`, not as retained entries."""
         self.watchers[context.session] = None
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """A thing's time is over."""
         context.publish(self.watchers, "gone", key)
         context.supersede(self.things.pop(key))
         self._fail(context, "deadline")
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget who watched."""
         self.watchers.pop(session, None)
         context.publish(self.watchers, "left", session)
         self._fail(context, "end")
 
     def cut_subscriptions(self, context: Context, session: int) -> bool:
-        """Forget who watched."""
         self._fail(context, "cut")
         return self.watchers.pop(session, 0) is None
 
@@ -98,53 +95,50 @@ class Fragile(Machine):
 
     @property
     def items(self) -> dict[str, int]:
-        """The things, as slips know them."""
+        """`things`, under the name that the functions in `FAULTS` expect."""
         return self.things
 
     @property
     def callers(self) -> set[int]:
-        """Who watches."""
+        """The watching sessions, under the name that the functions in `FAULTS` expect."""
         return set(self.watchers)
 
     def idle(self) -> bool:
-        """Whether there is nothing; it fails at that on every server, mended or not."""
+        """Return whether the machine is empty. Mending does not disable the failure here."""
         if self.how == "idle":
             raise LookupError("idle")
         return not self.things and not self.watchers and not self.how
 
     def snapshot(self) -> Any:
-        """Return all, to compare servers."""
         return [sorted(self.things.items()), list(self.watchers), self.how]
 
     def remainder(self) -> Any:
-        """Return who watches and how it fails; that may be what fails."""
+        """Return the watchers and failure mode, or an unserializable value in mode "save"."""
         return {1} if self.how == "save" else [list(self.watchers), self.how]
 
     def restore_remainder(self, data: Any) -> None:
-        """Take it back."""
         watchers, self.how = data
         self.watchers = dict.fromkeys(watchers)
 
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take a thing back."""
         self.things[args[0]] = context.index
         context.set_deadline(args[0], context.time + 300)
 
 
 def mended(registry: Registry) -> Registry:
-    """Return the machines with one that was mended; `mend` says how far."""
+    """Copy the registry with a fresh subclass of `Fragile`, which `mend` then configures."""
     machine = type("Mended", (Fragile,), {})
     others = {name: one for name, one in registry.machines.items() if one is not Fragile}
-    return Registry({Fragile.type_name: machine, **others})  # `of` would check them all again
+    return Registry({Fragile.type_name: machine, **others})  # `Registry.of` would revalidate
 
 
 def mend(registry: Registry, reports: Reports, begins: int, faults: Iterable[int]) -> None:
-    """Let the mended machine not fail as far as the log of its server has all verdicts.
+    """Disable the mended machine's failures, up to the first that the server has no record of.
 
-    `begins` is what the server's snapshot speaks for, `faults` are the entries at which the machine
-    has failed anywhere.
+    `begins` is the index of the server's snapshot. `faults` holds the indexes at which the machine
+    has failed on any server.
     """
     known = {fault.index for fault in reports.faults()}
     for index in sorted(faults):
@@ -154,7 +148,7 @@ def mend(registry: Registry, reports: Reports, begins: int, faults: Iterable[int
 
 
 class FragileWork:
-    """What one application does with such machines."""
+    """Sends one application's commands to `Fragile` resources, and deletes the broken ones."""
 
     def __init__(self, application: Application) -> None:
         self.application = application
@@ -166,7 +160,6 @@ class FragileWork:
         return self.client.core.targets.make(name, "fragile", 1, {})
 
     def start(self) -> None:
-        """Begin, if this run has it."""
         if self.client.world.options.fault_rate:
             self._step_later()
 
@@ -184,7 +177,7 @@ class FragileWork:
         name = rng.choice(list(self._targets))
         how = rng.choice(HOW) if rng.random() < 0.15 else ""
         if how in SLIPPING:
-            # Not drawn: then the seeds that are stored go on as they did.
+            # Derived from the time, because a random draw would invalidate the stored seeds.
             how += f":{list(FAULTS)[int(1000 * client.world.scheduler.now) % len(FAULTS)]}"
         if rng.random() < 0.2:
             self._call(name, "watch")

@@ -27,13 +27,14 @@ class SimHousekeeping(Housekeeper):
 
     def __init__(self, disk: SimDisk, rng: random.Random) -> None:
         super().__init__(disk.store, disk.member.wake)
-        self.checks_space = bool(disk.member.world.options.disk_bytes)  # or let the write fail
+        # On other disks, skip the check for free space so that the write itself fails.
+        self.checks_space = bool(disk.member.world.options.disk_bytes)
         self._disk, self._rng = disk, rng
         self._jobs: deque[tuple[Task, Then]] = deque()
         self._rotten: set[bytes] = set()
         self._is_scheduled = False
         self._is_waiting = False
-        """For the writer."""
+        """Whether the next task is waiting for the log writer to finish a sync."""
 
     def post(self, job: Task, then: Then) -> None:
         self._jobs.append((job, then))
@@ -41,17 +42,17 @@ class SimHousekeeping(Housekeeper):
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is nothing to do, and all answers are handed out."""
+        """Whether no job or compaction is pending, and the member has collected all results."""
         return not (self._jobs or self.done or self.compaction)
 
     def writer_is_idle(self) -> None:
-        """A sync has ended: whoever waited for the writer may be next."""
+        """Resume the task, if any, that was waiting for the sync that has just finished."""
         if self._is_waiting:
             self._is_waiting = False
             self._schedule(self._rng.choice((0.0, self._delay_s())))
 
     def close(self) -> None:
-        """Do what was posted, and leave a compaction unfinished."""
+        """Run the queued jobs, and abandon a compaction unless it is in its final phase."""
         if self.phase == "finish":
             self.step()
         while self._jobs:
@@ -122,7 +123,7 @@ class SimHousekeeping(Housekeeper):
             self._crash("while sending")
 
     def _crash(self, point: str) -> None:
-        """Crash amid a transfer, now and then: that is too rare to be hit by chance."""
+        """Sometimes crash during a snapshot transfer, which random crashes would rarely hit."""
         member = self._disk.member
         options, is_healing = member.world.options, member.world.is_healing
         part = options.transfer_crash
@@ -131,7 +132,10 @@ class SimHousekeeping(Housekeeper):
             member.strikes(point)
 
     def _rot(self, job: Receive) -> None:
-        """Flip a bit of what has just been received, once for one archive: it is verified yet."""
+        """Sometimes flip a bit in a received chunk, at most once for each snapshot.
+
+        The receiver must detect the damage when it verifies the snapshot.
+        """
         incoming, files = self._disk.store.incoming, self._disk.files
         rot = self._disk.member.world.options.rot
         if rot and self._rng.random() < rot and incoming.table and incoming.id not in self._rotten:

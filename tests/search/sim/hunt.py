@@ -26,9 +26,9 @@ from tests.search.sim.simulation import Failure, Script, Simulation
 
 STORED = Path(__file__).with_name("seeds.json")
 KEPT = 3
-"""So many seeds are stored for each bug."""
+"""The number of seeds to store for each bug."""
 SEARCH = 100
-"""So many are tried to find them."""
+"""The number of seeds to try for each bug."""
 
 BY_SEED = {
     "vote_not_persisted": "PersistBeforeSpeaking",
@@ -99,7 +99,7 @@ BY_SEED = {
     "links_never_probed": "CommitsSoon",
     "client_stays_with_a_silent_server": "ServedSoon",
 }
-"""Bug -> what is to be said of it (empty: it shows in many ways)."""
+"""Bug -> text that the failure message must contain. An empty text accepts any failure."""
 
 BY_CHANGES_OF_MEMBERS = {
     "voters_changed_in_one_step": "QuorumsIntersect",
@@ -111,7 +111,7 @@ BY_CHANGES_OF_MEMBERS = {
     "snapshot_remembers_the_first_members": "",
     "members_forgotten_with_the_log": "",
 }
-"""The same, for runs in which members change."""
+"""Like `BY_SEED`, for runs with membership changes."""
 
 BY_MIX_UPS = {
     "clusters_not_told_apart": "OnlyMembersSpeak",
@@ -119,12 +119,12 @@ BY_MIX_UPS = {
     "begins_before_all_have_agreed": "",
     "moved_servers_not_written_down": "Liveness",
 }
-"""The same, for runs in which disks, addresses and clusters are mixed up."""
+"""Like `BY_SEED`, for runs in which disks, addresses and clusters are mixed up."""
 
 BY_SMALL_DISKS = {
     "follower_outruns_its_compaction": "LogHasSpace",
 }
-"""The same, for runs on disks of fixed capacity."""
+"""Like `BY_SEED`, for runs on disks of fixed capacity."""
 
 QUIET = {"clients": 0, "duration_s": 6.0}
 COMPACTING = {"compacts": True, "clients": 3, "work_rate": 40, "duration_s": 12.0}
@@ -184,11 +184,11 @@ BY_SCRIPT: dict[str, tuple[Script | None, dict[str, float], str]] = {
         "Liveness",
     ),
 }
-"""Bug -> the schedule (None: the usual one), its options, and what is to be said of the bug."""
+"""Bug -> (script or None for random faults, options, text that the failure must contain)."""
 
 
 def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
-    """What is simulated to show a bug."""
+    """Return the options and script of the run that should expose a bug."""
     if bug in BY_SEED:
         return _plain(seed, "nothing"), None
     if bug in BY_CHANGES_OF_MEMBERS:
@@ -202,12 +202,12 @@ def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
 
 
 def _plain(seed: int, changes: str) -> Options:
-    """The stored seeds were found without these options, which change the course of a run."""
+    """Draw a seed's options, but disable two that the stored seeds were found without."""
     return attrs.evolve(Options.draw(seed, changes=changes), encrypts=False, replays_first=False)
 
 
 def is_caught(bug: str, seed: int) -> bool:
-    """Whether a run shows the bug, and for the right reason."""
+    """Return whether the run with the planted bug fails with the expected message."""
     by_seed = BY_SEED | BY_CHANGES_OF_MEMBERS | BY_MIX_UPS | BY_SMALL_DISKS
     said = by_seed[bug] if bug in by_seed else BY_SCRIPT[bug][2]
     options, script = run_of(bug, seed)
@@ -227,7 +227,7 @@ def stored() -> dict[str, list[int]]:
 
 
 def hunt(bug: str, known: list[int], *, keep: int, search: int) -> list[int]:
-    """Return the known seeds from the first that still shows a bug, or else new ones."""
+    """Drop stale seeds from the front of `known`. If none remains, search for new seeds."""
     for position, seed in enumerate(known):
         if is_caught(bug, seed):
             return known[position:]
@@ -236,9 +236,9 @@ def hunt(bug: str, known: list[int], *, keep: int, search: int) -> list[int]:
 
 
 def store(found: Mapping[str, list[int]]) -> None:
-    """Write one bug a line, so that a change is easy to review.
+    """Write the seeds with one bug on each line, so that changes are easy to review.
 
-    The seeds that most bugs share come first: without a bug, each has to be clean only once.
+    Seeds that many bugs share come first, so that tests can share the control run without a bug.
     """
     shared = Counter(seed for seeds in found.values() for seed in seeds)
     lines = [
@@ -249,7 +249,7 @@ def store(found: Mapping[str, list[int]]) -> None:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Look for seeds for these bugs, or for all; 1 if one shows in none."""
+    """Update the seeds of the named bugs, or of all. Return 1 if any bug is left without a seed."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.sim.hunt", description=__doc__)
     parser.add_argument("bugs", nargs="*", metavar="BUG", help="default: all")
     parser.add_argument("--keep", type=int, default=KEPT, help="seeds to find for each stale bug")

@@ -1,7 +1,7 @@
-"""Leases that all clients share and contend with: see `checks/leases.py`.
+"""A workload in which all clients share leases. `checks/leases.py` checks it.
 
-Any client may use any lease, as if its ID had been sent to another process. Some are renewed for a
-long time, some are abandoned, and ended ones are still used for a while.
+Any client may use any lease, as if its ID had been sent to another process. Some leases are renewed
+for a long time and some are abandoned. Ended leases are still used for a while.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.search.sim.application import Application, Call
 
 KEYS = PREFIX + "keys of leases"
-"""A map in which each lease owns the key that is its number."""
+"""The name of a map in which each lease owns one key: the lease's number."""
 TTLS_MS = (100, 400, 1000, 2500, 2500, 6000)
 IN_USE_MAX = 5
 FORGED = b"not the secret!!"
@@ -31,12 +31,12 @@ FORGED = b"not the secret!!"
 
 @attrs.define(eq=False)
 class SharedLease:
-    """A lease as its users know it. Times are true times."""
+    """The clients' view of a lease. Times are on the scheduler's clock."""
 
     number: int
     secret: bytes
     revoked_at: float = float("inf")
-    """When a client first asked to end it at once."""
+    """When a client first asked to close or revoke the lease."""
 
     def scope(
         self, attempt: int = 0, fence: tuple[int, int] | tuple[None, None] = (None, None)
@@ -52,23 +52,23 @@ class Attempt:
     target: Target
     number: int
     index: int = 0
-    """Of its answer."""
+    """The log index of the call's result."""
     token: int = 0
     withdrawn_at: float = float("inf")
 
     @property
     def promises(self) -> bool:
-        """Whether it confirms a grant. Clients of 0.5.0 never do."""
+        """Whether the caller promises to confirm a grant. Clients of 0.5.0 never do."""
         return self.number >= PROMISING_ATTEMPT
 
     @property
     def request(self) -> int:
-        """The same for all attempts of a lease."""
+        """The claim's request number, which all attempts of one lease share."""
         return 1 << 61 | self.lease.number
 
 
 class LeaseWork:
-    """What one application does with leases."""
+    """Issues one application's random lease operations."""
 
     def __init__(self, application: Application) -> None:
         self.application = application
@@ -81,11 +81,10 @@ class LeaseWork:
         self._waiting: list[Attempt] = []
 
     def start(self) -> None:
-        """Begin, if this run has leases."""
         self.application.repeat(self.world.options.lease_rate, self._step)
 
     def on_event(self, event: Event) -> None:
-        """End the waits that an event decides."""
+        """Finish the waiting attempts that this event grants, times out or ends."""
         for attempt in list(self._waiting):
             is_mine = attempt.target is event.target and event.index >= attempt.index
             is_decision = event.kind in ("grant", "timed_out", "ended")
@@ -141,7 +140,7 @@ class LeaseWork:
 
     def _end(self, lease: SharedLease) -> None:
         how = self.rng.choice(("close_lease", "revoke_lease", "end_session"))
-        if how != "end_session":  # that one waits for the holder's deadline
+        if how != "end_session":  # `end_session` waits for the holder's deadline
             lease.revoked_at = min(lease.revoked_at, self.world.scheduler.now)
         if how == "close_lease":
             self._send(self._directory, how, (), lease.scope())

@@ -1,4 +1,4 @@
-"""Clients' connections. Each has two streams, which live and die together."""
+"""Connections between clients and servers. Each is a pair of streams, one in each direction."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ServerLink:
-    """The server's end of a client's connection: what `ClientConnection` needs of a link."""
+    """The server's end of a client connection, with the link interface of `ClientConnection`."""
 
     def __init__(
         self, down: Stream, full_bytes: int, deliver: Callable[[bytes | None], None]
@@ -30,38 +30,34 @@ class ServerLink:
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that are under way."""
         return self._down.unsent_bytes
 
     def receive(self, data: bytes | None) -> None:
-        """Pass on what the client has sent, or its end, unless reading is paused."""
+        """Deliver the client's bytes (None for a close), or buffer them if reading is paused."""
         if self._held is None:
             self._deliver(data)
         else:
             self._held.append(data)
 
     def pause_reading(self) -> None:
-        """Keep what comes."""
         if self._held is None:
             self._held = []
 
     def resume_reading(self) -> None:
-        """Pass on what was kept."""
         held, self._held = self._held or [], None
         for data in held:
             self._deliver(data)
 
     def send(self, data: bytes) -> None:
-        """Send to the client."""
         self._down.send(data)
         self.is_full = self.is_full or self.unsent_bytes > self._full_bytes
 
     def close(self, reason: str = "") -> None:
-        """Close behind what was sent."""
+        """Close the connection after the bytes already sent."""
         self._down.end()
 
     def abort(self, reason: str) -> None:
-        """Close; the client has what has left already."""
+        """Close like `close`: bytes in flight still reach the client."""
         self._down.end()
 
     def _look_for_room(self) -> None:
@@ -77,22 +73,22 @@ class Connection:
     def __init__(self, network: Network, client: SimClient, member: Member, number: int) -> None:
         self.network = network
         self.number = number
-        """By which the client knows it."""
+        """The number by which the client's session code identifies this connection."""
         self.client = client
         self.member = member
         self.server: ClientConnection | None = None
         self.is_dropped = False
-        """The client has let it go."""
+        """Whether the client has closed the connection or crashed."""
         self._life = member.life
         self.up = Stream(network, client.name, member.name, self._to_server)
         self.down = Stream(network, member.name, client.name, self._to_client)
         network.scheduler.after(network.delay(), self._knock)
 
     def _knock(self) -> None:
-        """The attempt arrives at the server's machine, or stalls on its way."""
+        """Accept or refuse the connection attempt, or ignore it if the network is blocked."""
         network, member = self.network, self.member
         if self.is_dropped or not network.is_open(self.client.name, member.name):
-            return  # the client's own timeout ends it
+            return  # the client's connect timeout ends the attempt
         self._life = member.life
         if not member.is_up:
             self.down.end()
@@ -111,7 +107,7 @@ class Connection:
         member, server = self.member, self.server
         if server is None or not member.is_up or member.life != self._life:
             self.up.drop()
-            self.down.breaks()  # the machine answers that there is no such connection
+            self.down.breaks()  # the host resets an unknown connection
         else:
             member.on_client_bytes(self, data)
 
@@ -120,24 +116,24 @@ class Connection:
             self.client.on_bytes(self, data)
 
     def drop(self) -> None:
-        """The client closes, behind what it has sent."""
+        """Close the client's end. Bytes already sent still reach the server."""
         self.is_dropped = True
         self.up.end()
         self.down.drop()
 
     def server_died(self) -> None:
-        """The server is gone: its answers arrive up to some point."""
+        """Handle a server crash. Only a random prefix of the responses in flight arrives."""
         self.up.drop()
         self.down.breaks()
 
     def client_died(self) -> None:
-        """The client is gone without closing."""
+        """Handle a client crash. Only a random prefix of the requests in flight arrives."""
         self.is_dropped = True
         self.down.drop()
         self.up.breaks()
 
     def breaks(self) -> None:
-        """The connection is lost for both."""
+        """Break the connection in both directions."""
         self.up.breaks()
         self.down.breaks()
 

@@ -48,13 +48,13 @@ if TYPE_CHECKING:
     from tests.search.sim.simulation import Simulation
 
 CLUSTER_ID = b"simulated clust."
-"""Of members that have founded their cluster before the run."""
+"""The cluster ID in runs that skip bootstrapping."""
 FRAME_BYTES_MAX = 64 << 20
 STOP_TIMEOUT_S = 2.0
 
 
 class Member:
-    """One server over all its lives."""
+    """One server, across all its restarts."""
 
     def __init__(self, world: Simulation, node_id: NodeId, clock: Clock) -> None:
         self.world = world
@@ -65,31 +65,31 @@ class Member:
         self.disk = SimDisk(self, world.random(f"disk {node_id}"))
         self.links: dict[NodeId, PeerLink] = {}
         self.free_memory: int | None = None
-        """What the system says that its process may still take; None: nothing."""
+        """The free memory in bytes that the host reports, or None if it reports no figure."""
         self.life = 0
-        """How often it has been started."""
+        """The number of starts so far. Callbacks compare it to detect a restart."""
         self.boots = 0
-        """How often its machine has lost power, in runs with leases."""
+        """The number of power cuts on this host. Counted only in runs with leases."""
         self.jumped_s = 0.0
-        """How far its clock has jumped then, in all."""
+        """The total time by which reboots have advanced this server's clock."""
         self.wall_offset_s = 1.7e9
         self.is_up = False
         self.is_paused, self._paused_at = False, 0.0
         self.after_pause: list[Callable[[], None]] = []
         self.strike = ""
-        """The point at which it is to crash next."""
+        """The name of the point at which the server will crash next, or "". See `strikes`."""
         self.is_gone = False
-        """Its disk is lost."""
+        """Whether the server is retired, and will never start again."""
         self.has_new_release = False
-        """What is installed, and runs from the next start on: see `releases.py`."""
+        """Whether the next start runs the new release. See `releases.py`."""
         self._runs_old_release = False
         self.away_until = 0.0
-        """It does not start again before."""
+        """The server does not restart before this time, unless healing has begun."""
         self.config: NodeConfig
         self.identity: Identity | None = None
-        """What its directory begins with, if it was taken in later."""
+        """The initial identity of the data directory, or None for an initial member."""
         self.met_at: dict[NodeId, str] = {}
-        """Where others have said that they are."""
+        """The peer addresses that other members announced in their handshakes."""
         self.replica: Replica
         self.loop: MemberLoop
         self.raft: WatchedRaft
@@ -107,10 +107,10 @@ class Member:
         self._connections.clear()
         self.after_pause.clear()
 
-    # -- life ----------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------
 
     def configure(self, **where: Any) -> None:
-        """Say where it is reached, and who the first members are, once."""
+        """Build the configuration. `where` gives the server's addresses or the initial members."""
         options = self.world.options
         self.config = NodeConfig(
             node_id=self.node_id,
@@ -122,7 +122,7 @@ class Member:
 
     @property
     def info(self) -> MemberInfo:
-        """What the others know of it."""
+        """This server's record for a Raft configuration."""
         own = self.config.member()
         return MemberInfo(own.peer_address, own.client_address)
 
@@ -133,7 +133,7 @@ class Member:
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether nothing is compacted, sent, received or trimmed, nor is to be."""
+        """Whether no compaction, snapshot transfer or log trim is running or due."""
         compacting, snapshots = self.replica.compacting, self.replica.snapshots
         is_compacting = compacting.phase is not Phase.IDLE
         is_wanted = compacting._requested_index > compacting.index
@@ -153,16 +153,16 @@ class Member:
 
     @property
     def is_stranger(self) -> bool:
-        """Whether it only believes to be a member."""
+        """Whether this server wrongly believes that it is a member. See `strangers.py`."""
         return self.checks is not self.world.checks
 
     def become_stranger(self, kind: str) -> None:
-        """Be no member of this cluster, though it believes so itself: nothing holds for it."""
+        """Mark this server as a non-member, and exempt it from all checkers."""
         self.name = kind
         self.checks = Checks(self.world, [])
 
     def move_to(self, peer_address: str, client_address: str) -> None:
-        """Be elsewhere from the next start on."""
+        """Use these addresses from the next start on."""
         where: dict[str, Any] = {"peer_address": peer_address, "client_address": client_address}
         if self.config.members:
             own = attrs.evolve(self.config.member(), **where)
@@ -173,12 +173,12 @@ class Member:
         self.world.arrived(self)
 
     def is_known_to(self, other: Member) -> bool:
-        """Whether all members would find it by what the other one has in its log."""
+        """Return False if `other`'s Raft configuration has an outdated address for this server."""
         known = other.raft.configuration.members.get(self.node_id)
         return known is None or known.peer_address == self.config.member().peer_address
 
     def finds(self, other: Member) -> bool:
-        """Whether it knows where another member is. Without greetings, everybody does."""
+        """Return whether this server knows `other`'s address. True in runs without handshakes."""
         if not self.world.options.greets:
             return True
         places = {one.peer_address for one in self.raft.configuration.members.values()}
@@ -211,13 +211,13 @@ class Member:
             self._begin_to_run()
 
     def install_release(self, *, is_new: bool) -> None:
-        """Have this release from the next start on."""
+        """Select the release that the next start runs."""
         self.has_new_release = is_new
         self.world.trace.add("upgrade" if is_new else "rollback", self.name)
         self.world.trace.count("upgrades" if is_new else "rollbacks")
 
     def _replace_old_release(self, error: Exception) -> None:
-        """Do what the error tells the operator. No other release has a reason to stop."""
+        """Upgrade the old release, as the error advises. On any other release, raise the error."""
         if not self._runs_old_release:
             raise error
         self.world.trace.add("too old", self.name, str(error))
@@ -280,7 +280,7 @@ class Member:
             yield
         except ReplayMismatch as error:
             raise Violation(f"AppliedStays: server {self.name} is refused: {error}") from error
-        except (PowerCut, StorageError) as error:  # while it records what it has applied
+        except (PowerCut, StorageError) as error:  # raised while recording the applied index
             self.disk.failed(error)
         except (ConfigError, MachineFault) as error:
             self._replace_old_release(error)
@@ -289,7 +289,7 @@ class Member:
     def _new_identity(self) -> Identity:
         directory_id = b"directory%7d" % self.node_id
         registry = self.world.registry
-        # Only where releases differ: the list is larger than the logs of many runs are.
+        # List the machines' calls only in upgrade runs: the list is larger than many runs' logs.
         calls = known_by(registry)[1] if self.world.options.upgrade_rate else {}
         new = new_identity(self.config, directory_id, registry.levels, calls)
         if self.world.options.greets:
@@ -298,11 +298,11 @@ class Member:
 
     @property
     def release(self) -> Registry:
-        """The machines that are installed."""
+        """The state machines of the installed release."""
         return self.world.newest_registry if self.has_new_release else self.world.registry
 
     def _registry(self) -> Registry:
-        """The machines of this life: perhaps some were mended since the last."""
+        """Return the state machines for this start, sometimes with a mended `Fragile`."""
         world, mending, registry = self.world, self.world.options.mending, self.release
         if not mending or not world.faults or self._rng.random() >= mending:
             return registry
@@ -331,7 +331,7 @@ class Member:
             self.world.trace.count("machines not saved")
 
     def _count_restored(self) -> None:
-        """Count what of a restored state is rare."""
+        """Update the coverage counters for rare features of a restored state."""
         count, sessions = self.world.trace.count, list(self.multiplexer.sessions)
         count("sessions restored with events", sum(bool(one.events.count) for one in sessions))
         count("sessions restored with answers", sum(bool(one.results) for one in sessions))
@@ -341,7 +341,7 @@ class Member:
         count("deadlines restored", int(self.multiplexer.next_deadline() is not None))
 
     def crash(self, *, power_cut: bool) -> None:
-        """End at once, wherever it is."""
+        """Kill the server immediately. A power cut may also lose unsynced writes."""
         if not self.is_up:
             return
         trace = self.world.trace
@@ -359,7 +359,7 @@ class Member:
         self.world.crashed(self)
 
     def _reboot(self) -> None:
-        """Continue with another boot ID, and a clock that seems to show a long downtime."""
+        """In runs with leases, change the boot ID and advance the clock by a random amount."""
         if self.world.options.lease_rate:
             self.boots += 1
             jump_s = self._rng.uniform(1.0, 1000.0)
@@ -367,7 +367,7 @@ class Member:
             self.clock = Clock(self.world.scheduler, self.clock.rate, self.clock.now() + jump_s)
 
     def retire(self) -> None:
-        """End for good."""
+        """Crash the server, and never restart it."""
         self.is_gone = True
         self.crash(power_cut=True)
 
@@ -389,7 +389,7 @@ class Member:
                     back.target_ended()
 
     def strikes(self, point: str) -> bool:
-        """Crash if this is the point at which it was to; say whether it did."""
+        """Crash if a crash is armed for this point. Return whether the server crashed."""
         if self.strike != point:
             return False
         self.world.trace.count(f"crashes {point}")
@@ -397,20 +397,20 @@ class Member:
         return True
 
     def stop(self) -> None:
-        """Stop gracefully: hand leadership over, finish, close."""
+        """Begin a graceful stop, which transfers leadership before it closes the store."""
         if self.is_up and self.loop.stop_by is None:
             self.world.trace.add("stop", self.name)
             self.loop.stop_by = self.local_now() + STOP_TIMEOUT_S
             self.wake()
 
     def pause(self) -> None:
-        """Stand still, as a stopped process does; time goes on, and what arrives waits."""
+        """Suspend the server, as SIGSTOP does. Its clock keeps running, and its input queues up."""
         if not self.is_paused:
             self.is_paused, self._paused_at = True, self.world.scheduler.now
         self.world.trace.add("pause", self.name)
 
     def resume(self) -> None:
-        """Go on with everything that has arrived meanwhile."""
+        """End a pause, and handle the input that arrived during it."""
         if self.is_up and self.is_paused:
             self.is_paused = False
             self.world.strangers.resumed(self._paused_at)
@@ -420,10 +420,10 @@ class Member:
                 act()
             self.wake()
 
-    # -- what arrives --------------------------------------------------------------------------
+    # -- input ---------------------------------------------------------------------------------
 
     def local_now(self) -> float:
-        """The time on its own clock."""
+        """Return the time on this server's clock, which never goes backwards."""
         now = self.clock.now()
         if now > self._now:
             self._now = now
@@ -473,7 +473,7 @@ class Member:
         return server
 
     def on_client_bytes(self, connection: Connection, data: bytes | None) -> None:
-        """Bytes of a client have arrived, or the end of its connection."""
+        """Handle bytes from a client. None means that the connection has closed."""
         found = self._connections.get(connection)
         if found is not None:
             found[1].receive(data)
@@ -494,29 +494,29 @@ class Member:
         self.wake()
 
     def send(self, node_id: NodeId, data: bytes) -> None:
-        """Send a frame to another member (the replica's port)."""
+        """Send a frame to another member. This and the next three methods serve the replica."""
         self._sent = True
         link = self.links.get(node_id)
-        if link is not None:  # else its machine is gone
+        if link is not None:  # a retired member has no link
             link.send(data)
 
     def is_full(self, node_id: NodeId) -> bool:
-        """Whether much is unsent to another member (the replica's port)."""
+        """Return whether the send buffer of the link to a member is full."""
         link = self.links.get(node_id)
         return link is not None and link.is_full
 
     def follow(self, configuration: Configuration) -> None:
-        """Links to all others are there from the beginning (the replica's port)."""
+        """Ignore a new configuration: the simulator links all servers to each other itself."""
 
     def greet(self) -> None:
-        """Say hello again to those who could not come to speak yet (the replica's port)."""
+        """Redial immediately on every link that needs a connection."""
         for link in self.links.values():
             link.hurry()
 
     # -- the loop ------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Something has arrived: turn soon."""
+        """Schedule a turn after `options.loop_s`, unless a turn is running."""
         if not self._is_turning:
             self._timer.set(self.world.scheduler.now + self.world.options.loop_s)
 
@@ -525,7 +525,8 @@ class Member:
             return
         not_a_member = self.replica.lifecycle.not_a_member
         if not_a_member is not None and self.world.options.greets:
-            self.world.sent_away(self, not_a_member)  # else it may be taken in again
+            # In runs without handshakes, a removed member keeps running so that it can rejoin.
+            self.world.sent_away(self, not_a_member)
             return
         if self.loop.stop_by is not None and self.loop.may_stop(self.local_now()):
             self._leave()
@@ -574,7 +575,7 @@ class Member:
             self.disk.work()
 
     def _leave(self) -> None:
-        """The graceful stop is complete."""
+        """Complete a graceful stop, and schedule the restart."""
         self.world.trace.add("stopped", self.name)
         self.world.trace.count("graceful stops")
         self._die(tells=True)
@@ -586,5 +587,5 @@ class Member:
 
     @property
     def connections(self) -> list[PeerLink | Connection]:
-        """Its links to other members, and its clients' connections."""
+        """This server's links to other members, and its client connections."""
         return [*self.links.values(), *self._connections]

@@ -1,7 +1,7 @@
-"""The nemesis: draws faults from the seed, at the rates that the options say, and undoes them.
+"""The nemesis injects random faults at the rates in the options, and later undoes them.
 
-It knows nothing of what the cluster does, except who leads: some faults aim at the leader, where
-they hurt most.
+Many faults prefer the leader, where they do the most harm. Membership changes and disk losses also
+inspect the cluster, so that they never destroy a quorum.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 POINTS = ("after a send", "before a sync", "after a sync")
 COMPACTING = ("between steps", "inside a step", "inside an install")
 NEAR = 20
-"""Entries that a new voter may lack."""
+"""A member is made a voter only if its log is at most this many entries behind the leader's."""
 
 
 class SeekableRandom(random.Random):
-    """Random numbers as a tape: a fault gets the same ones when those before it are left out."""
+    """A generator that can seek, so that a fault draws the same values if others are removed."""
 
     def __init__(self, source: random.Random) -> None:
         self._beginning = source.getstate()
         self.seek(0)
 
     def seek(self, position: int) -> None:
-        """Go to a place, counted in words of 32 bits."""
+        """Move to a position in the random stream, counted in 32-bit words."""
         self.setstate(self._beginning)
         self.position = 0
         self.getrandbits(32 * position)
@@ -53,7 +53,7 @@ class SeekableRandom(random.Random):
 
 
 class Nemesis:
-    """All faults of one run."""
+    """Schedules the faults of one run, and records them in `struck` for the shrinker."""
 
     def __init__(self, world: Simulation, rng: random.Random) -> None:
         self.world = world
@@ -61,12 +61,11 @@ class Nemesis:
         self.struck: list[Fault] = []
         self._acts = faults_of(world.options)
         self._rate = 0.0
-        for rate, _ in self._acts:  # not `sum`, which rounds otherwise from Python 3.12 on
+        for rate, _ in self._acts:  # not `sum`, whose rounding changed in Python 3.12
             self._rate += rate
         self.is_over = False
 
     def start(self) -> None:
-        """Begin."""
         faults = self.world.options.faults
         if faults is not None:
             for fault in faults:
@@ -94,10 +93,10 @@ class Nemesis:
         self.struck.append(Fault(act.__name__, self.world.scheduler.now, self.rng.position))
         act(self)
 
-    # -- who -----------------------------------------------------------------------------------
+    # -- choosing a victim ---------------------------------------------------------------------
 
     def _victim(self) -> Member | None:
-        """A server that is up; more often than not the leader."""
+        """Pick a running server, with a preference for leaders. Return None if all are down."""
         up = [member for member in self.world.members.values() if member.is_up]
         if not up:
             return None
@@ -111,7 +110,7 @@ class Nemesis:
     # -- servers -------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        """Crash a server: now, or at a point inside its work."""
+        """Crash a server now, or arm a crash at a later step or file operation."""
         member = self._victim()
         if member is None:
             return
@@ -132,7 +131,7 @@ class Nemesis:
             member.crash(power_cut=True)
 
     def take_memory(self) -> None:
-        """Let a server have next to no memory for a while."""
+        """Make a server's host report almost no free memory for a while."""
         member = self._victim()
         if member is not None:
             member.free_memory = self.rng.randint(0, 1 << 15)
@@ -147,7 +146,7 @@ class Nemesis:
             member.stop()
 
     def upgrade(self) -> None:
-        """Start a server again with the new release; sometimes, one that has it with the old."""
+        """Restart a server with the new release, or sometimes roll an upgraded server back."""
         is_back = self.rng.random() < 0.2
         ready = [one for one in self.world.up if one.replica.lifecycle.founding is None]
         ready = [one for one in ready if one.has_new_release == is_back]
@@ -160,7 +159,7 @@ class Nemesis:
                 member.crash(power_cut=self.world.power_cut())
 
     def pause(self) -> None:
-        """Let a server stand still, for a moment or beyond all timeouts."""
+        """Suspend a server for a random time, which may exceed the election timeout."""
         member = self._victim()
         if member is not None and not member.is_paused:
             self.world.trace.count("pauses")
@@ -168,7 +167,7 @@ class Nemesis:
             self.world.scheduler.after(self._while(), member.resume)
 
     def transfer(self) -> None:
-        """Ask the leader to hand over, to anybody or to somebody."""
+        """Ask the leader to transfer leadership, to a random member or to one of its choice."""
         for member in self.world.members.values():
             if member.is_up and not member.is_paused and member.raft.role is Role.LEADER:
                 others = [node_id for node_id in self.world.members if node_id != member.node_id]
@@ -182,30 +181,31 @@ class Nemesis:
                 return
 
     def change_members(self) -> None:
-        """Let the leader change to any other voters and learners."""
+        """Ask the leader to change to a random set of voters and learners."""
         if self.world.newcomers.is_awaited:
-            return  # one copy is lost already
+            return  # a lost disk has not been replaced yet
         ids = list(self.world.members)
         self.rng.shuffle(ids)
         voting = self.rng.randint(1, len(ids))
         others = len(ids) if self.world.options.greets else self.rng.randint(0, 2)
-        # Who leaves in a run without greetings may come back.
+        # Members are removed only in runs without handshakes, where they can rejoin.
         self._change_to(ids[:voting], ids[voting : voting + others])
 
     def stranger(self) -> None:
-        """Let a server that is no member be where one should be."""
+        """Start a server of another cluster at a member's address."""
         self.world.strangers.come()
 
     def move(self) -> None:
-        """Let a server go to other addresses."""
+        """Restart a server at different addresses."""
         member = self._victim()
         if member is not None and not self.world.newcomers.is_awaited:
             self.world.strangers.move(member)
 
     def lose_disk(self) -> None:
-        """Let a server lose its disk for good: another one takes its place, under a new id.
+        """Destroy a server's disk, and replace the server with one that has a new ID.
 
-        Only while nothing else is missing: who loses two of three copies loses data.
+        This needs at least three voters, and all members running with the same committed
+        configuration. Losing two of three copies could lose data.
         """
         members, leader = list(self.world.members.values()), self.world.leader()
         if leader is None or self.world.newcomers.is_awaited:
@@ -222,7 +222,7 @@ class Nemesis:
             self.world.newcomers.replace(self.rng.choice(members))
 
     def restore_members(self) -> None:
-        """Ask that all members vote, until that is committed. A new leader may have lost it."""
+        """Make all members voters. Retry until that commits, as a new leader may lack the entry."""
         leader = self.world.leader()
         present = None if leader is None else leader.raft.configuration
         if leader is None or present is None or present.voters != self.world.members.keys():
@@ -232,14 +232,16 @@ class Nemesis:
         self.world.scheduler.after(0.1, self.restore_members)
 
     def _change_to(self, voters: list[NodeId], learners: list[NodeId]) -> None:
-        """Ask the leader, if that changes anything: each entry makes the log longer that those who
-        are behind have to reach. They learn first, as they would hold others up as voters.
+        """Ask the leader for a membership change, unless it would change nothing.
+
+        A needless entry would lengthen the log that lagging members must fetch. Those members
+        become learners first, because as voters they would delay commits.
         """
         leader = self.world.leader()
         if leader is None or leader.is_paused:
             return
         raft, lacking = leader.raft, leader.replica.member_changes.lacking
-        # Who comes back is taken in as a newcomer would be.
+        # A returning member must pass the same release check as a joining one.
         away = {
             i: one for i, one in self.world.members.items() if i not in raft.configuration.members
         }
@@ -319,8 +321,10 @@ class Nemesis:
                 one.disk.hung_until = max(one.disk.hung_until, until)
 
     def fail_disk(self) -> None:
-        """Let one of a server's next operations on its disk fail: it must stop, save that a full
-        disk only ends a compaction.
+        """Fail an upcoming write or sync on a server.
+
+        The server must stop, except that a full disk during a compaction only aborts the
+        compaction.
         """
         member = self._victim()
         if member is not None:
@@ -330,7 +334,7 @@ class Nemesis:
             self.world.trace.add("failing disk", member.name, operation)
 
     def fill_disk(self) -> None:
-        """Let next to nothing be free on a server's disk for a while."""
+        """Leave almost no free space on a server's disk for a while."""
         member = self._victim()
         if member is not None:
             free_bytes = self.rng.randint(0, 1 << 13)
@@ -341,7 +345,7 @@ class Nemesis:
     # -- compaction ----------------------------------------------------------------------------
 
     def want_snapshot(self) -> None:
-        """Want a snapshot that speaks for what a server has applied, as a backup does."""
+        """Request a snapshot at a server's applied index, as a backup does."""
         member = self._victim()
         if member is not None and not member.is_paused:
             self.world.trace.add("want", member.name, member.multiplexer.index)
@@ -349,7 +353,7 @@ class Nemesis:
             member.wake()
 
     def send_away(self) -> None:
-        """Let a server be down for long."""
+        """Crash a server, and keep it down for several seconds."""
         member = self._victim()
         if member is not None:
             self.world.trace.count("long absences")
@@ -359,7 +363,7 @@ class Nemesis:
     # -- network -------------------------------------------------------------------------------
 
     def partition(self) -> None:
-        """Divide the servers, in one of the ways that are known to hurt, for a while."""
+        """Partition the network for a while, in one of five shapes."""
         names = [member.name for member in self.world.members.values()]
         self.rng.shuffle(names)
         leader = self.world.leader()
@@ -369,14 +373,14 @@ class Nemesis:
         shape = self.rng.choice((isolate_one, halves, bridge, ring, at_random))
         ways = shape(names, self.rng)
         for client in self.world.clients.values():
-            if self.rng.random() < 0.3:  # it is on one server's side, whoever else that reaches
+            if self.rng.random() < 0.3:  # the client reaches only the servers that `reached` does
                 reached = self.rng.choice(names)
                 cut_off = [name for name in names if (reached, name) in ways]
                 ways |= {way for name in cut_off for way in both(client.name, name)}
         self._block(ways, shape.__name__)
 
     def one_way(self) -> None:
-        """Let one server, or one way between two, be heard of no more, though it hears."""
+        """Block one direction: all peer traffic from a server, all to it, or a single link."""
         names = [member.name for member in self.world.members.values()]
         one, other = self.rng.sample(names, 2)
         leader = self.world.leader()
@@ -408,7 +412,6 @@ class Nemesis:
         self.world.network.add_delay(delay_s, duration_s)
 
     def break_connection(self) -> None:
-        """Lose a connection."""
         member = self._victim()
         if member is not None:
             self.world.trace.count("links broken")
@@ -431,21 +434,21 @@ class Nemesis:
     # -- clients -------------------------------------------------------------------------------
 
     def crash_client(self) -> None:
-        """Let a client vanish; another one starts later."""
+        """Crash a client, and start its replacement later."""
         client = self._a_client()
         if client is not None:
             client.crash()
             self.world.scheduler.after(self._while(), self.world.start_client, client.number)
 
     def pause_client(self) -> None:
-        """Let a client stand still, for a moment or until its session expires."""
+        """Suspend a client for a random time, which may exceed its session timeout."""
         client = self._a_client()
         if client is not None and not client.is_paused:
             client.pause()
             self.world.scheduler.after(2 * self._while(), client.resume)
 
     def _while(self) -> float:
-        """How long a fault lasts: some moments, or beyond the timeouts."""
+        """Draw the duration of a fault, from 0.05 to 3 seconds."""
         return self.rng.choice((0.1, 0.6, 2.0)) * (0.5 + self.rng.random())
 
 
@@ -483,30 +486,29 @@ def faults_of(options: Options) -> list[tuple[float, Callable[[Nemesis], None]]]
 
 
 def both(one: str, other: str) -> set[Way]:
-    """Both ways between two."""
     return {(one, other), (other, one)}
 
 
 def isolate_one(names: list[str], rng: random.Random) -> set[Way]:
-    """The first is alone."""
+    """Cut the first server off from all others."""
     return {way for name in names[1:] for way in both(names[0], name)}
 
 
 def halves(names: list[str], rng: random.Random) -> set[Way]:
-    """Two sides, the first with a friend if there are five."""
+    """Split the servers into two sides, with the first server on the smaller one."""
     size = rng.randint(1, len(names) // 2)
     return {way for a in names[:size] for b in names[size:] for way in both(a, b)}
 
 
 def bridge(names: list[str], rng: random.Random) -> set[Way]:
-    """Two sides that do not talk, and one that talks to both."""
+    """Split the servers into two sides, both of which still reach the first server."""
     middle = (len(names) + 1) // 2
     left, right = names[1:middle], names[middle:]
     return {way for a in left for b in right for way in both(a, b)}
 
 
 def ring(names: list[str], rng: random.Random) -> set[Way]:
-    """Each talks to its two neighbours only; of three, one pair does not talk."""
+    """Let each server reach only its two neighbours. With three servers, cut one pair."""
     if len(names) == 3:
         return both(names[0], names[1])
     count = len(names)
@@ -520,5 +522,5 @@ def ring(names: list[str], rng: random.Random) -> set[Way]:
 
 
 def at_random(names: list[str], rng: random.Random) -> set[Way]:
-    """Each way is open or not, for itself."""
+    """Block each direction of each link independently."""
     return {(a, b) for a in names for b in names if a != b and rng.random() < 0.4}

@@ -1,15 +1,14 @@
-"""The network: how long frames take, which ways are blocked, and streams that stall and break.
+"""The simulated network: latency, partitions, streams and datagrams.
 
-A STREAM is one direction of a connection, as TCP gives it: bytes come in order, late, or not at
-all. While its way is blocked it stalls, and goes on when the block is lifted (with everything that
-is old by then, which is the hard part for consensus). When the connection breaks, what was under
-way is lost from some point on. A silent stream accepts bytes but delivers nothing, not even its
-end, like a proxy that has stopped forwarding.
+A `Way` is a (sender, receiver) pair. Servers are named "1", "2", ... and clients "c0", "c1", ...
 
-A DATAGRAM is lost, repeated and overtaken for itself. No real link of ours does that; consensus
-must stand it all the same.
+A stream is one direction of a TCP connection, so its bytes arrive in order. It stalls while its way
+is blocked, and afterwards delivers the stale messages, which Raft must tolerate. A broken stream
+loses a random suffix of the data in flight. A silent stream accepts bytes but delivers nothing, not
+even its close, like a proxy that has stopped forwarding.
 
-A way is a pair of names, (from, to): "1", "2", ... for servers, "c0", "c1", ... for clients.
+Datagrams are lost, duplicated and reordered individually. No real transport of ours does that, but
+Raft must tolerate it too.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ Way = tuple[str, str]
 
 
 class Passage(NamedTuple):
-    """Bytes that went from one to another, or were lost on the way."""
+    """The record of one delivered or lost message, for `picture.py`."""
 
     sender: str
     receiver: str
@@ -38,7 +37,7 @@ class Passage(NamedTuple):
 
 
 class Network:
-    """All ways between all names."""
+    """The delays and blocked directions between all servers and clients."""
 
     def __init__(
         self, options: Options, scheduler: Scheduler, trace: Trace, rng: random.Random
@@ -48,19 +47,19 @@ class Network:
         self.trace = trace
         self.rng = rng
         self.calm = False
-        """No drops, repeats or long delays any more, and nothing overtakes anything."""
+        """Set at healing, to stop all loss, duplication, reordering and long delays."""
         self.changes = 0
         """How often ways were blocked, opened or delayed."""
         self._added_delays_s: list[float] = []
         self.passages: list[Passage] | None = None
-        """What became of everything that was sent, where a picture is wanted."""
+        """Every delivered or lost message. None unless the run is being drawn."""
         self._blocks: dict[int, frozenset[Way]] = {}
         self._blocked: set[Way] = set()
         self._number = 0
         self._stalled: dict[Stream, None] = {}
 
     def delay(self) -> float:
-        """How long the next frame takes."""
+        """Draw the latency of one frame, in seconds."""
         options, rng = self.options, self.rng
         if options.tail and not self.calm and rng.random() < options.tail:
             return rng.random() ** 2 * options.tail_s
@@ -69,7 +68,7 @@ class Network:
 
     @property
     def added_delay_s(self) -> float:
-        """What lasting delays add to each frame now."""
+        """The extra latency that `add_delay` currently imposes on each frame."""
         return max(self._added_delays_s) if self._added_delays_s and not self.calm else 0.0
 
     def add_delay(self, delay_s: float, duration_s: float) -> None:
@@ -83,7 +82,7 @@ class Network:
         self._added_delays_s.remove(delay_s)
 
     def note(self, way: Way, sent_at: float, data: bytes | None, *, is_lost: bool) -> None:
-        """Bytes arrive now, or are lost now."""
+        """Record a delivery or a loss, if the run is being drawn."""
         if self.passages is not None and data:
             self.passages.append(Passage(*way, sent_at, self.scheduler.now, data, is_lost))
 
@@ -92,14 +91,14 @@ class Network:
         return (sender, receiver) not in self._blocked
 
     def blocked_from(self, name: str) -> list[str]:
-        """Whom somebody cannot reach (→), cannot hear (←), or neither (↔), for people."""
+        """Describe the peers that `name` cannot send to (→), receive from (←), or both (↔)."""
         out = {to for sender, to in self._blocked if sender == name}
         back = {sender for sender, to in self._blocked if to == name}
         arrows = {"↔": out & back, "→": out - back, "←": back - out}
         return [arrow + ",".join(sorted(names)) for arrow, names in arrows.items() if names]
 
     def block(self, ways: Iterable[Way]) -> int:
-        """Block these ways; return the number to `unblock` by."""
+        """Block these directions. Return a number to pass to `unblock`."""
         self._number += 1
         self._blocks[self._number] = frozenset(ways)
         self._refresh()
@@ -116,7 +115,7 @@ class Network:
         self._refresh()
 
     def stall(self, stream: Stream) -> None:
-        """Remember a stream that is to go on once its way is open."""
+        """Register a blocked stream, to resume it when its direction is unblocked."""
         self._stalled[stream] = None
 
     def _refresh(self) -> None:
@@ -133,10 +132,10 @@ class Network:
     def datagram(
         self, sender: str, receiver: str, data: bytes, deliver: Callable[[bytes], None]
     ) -> None:
-        """Send something that may be lost, repeated and overtaken."""
+        """Send a message that may be lost, duplicated or reordered."""
         options, rng = self.options, self.rng
         way, now = (sender, receiver), self.scheduler.now
-        if self.calm:  # each command that is overtaken would wait for a second
+        if self.calm:  # fixed latency, because each reordered command would be delayed by a second
             self.scheduler.after(options.latency_s, self._arrive, way, now, data, deliver)
             return
         if rng.random() < options.drop:
@@ -162,8 +161,8 @@ class Network:
 class Stream:
     """One direction of one connection.
 
-    - What is delivered is a snapshot of what was sent, in order; then perhaps the end.
-    - One event is scheduled at most, for the oldest piece.
+    - The receiver gets a prefix of the data sent, in order, and then possibly None for the close.
+    - At most one scheduler event is pending, for the oldest data in flight.
     """
 
     __slots__ = (
@@ -189,41 +188,40 @@ class Stream:
         self.sender = sender
         self.receiver = receiver
         self.is_over = False
-        """Nothing more is taken."""
+        """Whether the stream is closed, so that `send` does nothing."""
         self.unsent_bytes = 0
-        """Bytes that are under way."""
+        """Bytes in flight, which stand in for the size of the send buffer."""
         self.on_arrival: Callable[[], None] = lambda: None
         self._network = network
         self._is_silent = False
         self._deliver = deliver
         self._flight: deque[tuple[float, bytes | None, float]] = deque()
-        """When each piece is due, what it is, and when it was sent."""
+        """(arrival time, data, send time) of each message in flight."""
         self._scheduled = False
 
     def send(self, data: bytes) -> None:
-        """Send bytes behind all that was sent before."""
         if not self.is_over:
             self._put(data)
 
     def end(self) -> None:
-        """Close behind what was sent: the receiver is told (None)."""
+        """Close the stream. The receiver gets None after the data already sent."""
         if not self.is_over:
             self._put(None)
             self.is_over = True
 
     def breaks(self) -> None:
-        """Lose what is under way from some point on, and then tell the receiver."""
+        """Lose a random suffix of the data in flight, and then close the stream."""
         self._lose_all_but(self._network.rng.randint(0, len(self._flight)))
         self.is_over = False
         self.end()
 
     def drop(self) -> None:
-        """The receiver is gone: nothing arrives any more."""
+        """Discard the data in flight and accept no more, because the receiver is gone."""
         self._lose_all_but(0)
         self.is_over = True
 
     def silence(self) -> None:
-        """Lose what is under way, and all that follows."""
+        """Discard the data in flight and all later data, without notifying either end."""
         self._lose_all_but(0)
         self._is_silent = True
 
@@ -234,7 +232,7 @@ class Stream:
             self._network.note((self.sender, self.receiver), sent_at, data, is_lost=True)
 
     def resume(self) -> None:
-        """Go on after the way was blocked."""
+        """Continue delivering after a partition has ended."""
         self._schedule(self._network.scheduler.now + self._network.delay())
 
     def _put(self, data: bytes | None) -> None:

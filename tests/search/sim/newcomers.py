@@ -1,8 +1,7 @@
-"""Servers that take the place of those whose disks are lost.
+"""Replacement of servers whose disks are lost.
 
-The machine is new, so nothing of the old one is left but its address in the configuration: the
-newcomer asks the leader to be taken in, gets an id that nobody had, and what it knows is what the
-others send.
+The replacement starts with an empty disk at a new address. It asks the leader to join, gets an
+unused node ID, and receives all its state from the cluster.
 """
 
 from __future__ import annotations
@@ -28,26 +27,26 @@ ASK_S = 0.05
 
 
 class Newcomers:
-    """The one that is awaited, if there is one."""
+    """Replaces lost servers, one at a time."""
 
     def __init__(self, world: Simulation) -> None:
         self.world = world
         self._lost: NodeId | None = None
-        """Whose place is to be taken; until that is done no other copy may get lost."""
+        """The member being replaced. No other disk may be lost until its removal commits."""
         self._count = 0
         self._rng = world.random("newcomers")
         self.with_new_release: set[bytes] = set()
-        """The directories of those who have it. The others try with the old one first."""
+        """Directory IDs of joining servers with the new release. Others try the old one first."""
         self.back_with_new_release: set[NodeId] = set()
-        """Those that had left, and have asked with it to be taken in again."""
+        """Removed members that have asked to rejoin with the new release."""
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a place is still to be taken."""
+        """Whether a replacement is in progress."""
         return self._lost is not None
 
     def replace(self, member: Member) -> None:
-        """The disk of a server is lost."""
+        """Retire a server whose disk is lost, and begin to add its replacement."""
         world = self.world
         world.trace.add("disk lost", member.name)
         self._lost = member.node_id
@@ -67,16 +66,18 @@ class Newcomers:
         )
         if not world.options.upgrade_rate or self._rng.random() < 0.5:
             self.with_new_release.add(info.directory_id)
-        world.by_address[info.client_address] = member  # nobody is there until it starts
+        # The retired member refuses connections at the new address until its replacement starts.
+        world.by_address[info.client_address] = member
         if world.options.greets and member.config.members and world.strangers.present is None:
             world.strangers.come_back_blank(member.node_id, lambda: self._ask(info))
         else:
             world.scheduler.after(ASK_S, self._ask, info)
 
     def is_old_release_refused(self) -> bool:
-        """Ask to join with the old release, once the leader has applied the new version.
+        """Try to join with the old release, and return whether that was rejected as too old.
 
-        Lost disks alone lead there too rarely. Returns False if there is no such leader yet.
+        Returns False until a leader has applied the new machine version. Random disk losses reach
+        this case too rarely.
         """
         world, leader = self.world, self.world.leader()
         if leader is None or Till.type_name not in leader.multiplexer.levels:
@@ -91,7 +92,7 @@ class Newcomers:
         raise Violation("OldNewcomer: a server that lacks the version in force may join")
 
     def _ask(self, info: MemberInfo) -> None:
-        """Ask who leads, as often as it takes."""
+        """Send the join request to the leader, and retry until it is accepted."""
         world, answer = self.world, None
         for member in list(world.members.values()):
             if member.is_up and not member.is_paused and member.raft.role is Role.LEADER:
@@ -103,7 +104,7 @@ class Newcomers:
                     if "in force" in str(error) and not is_new:
                         world.trace.count("newcomers refused as too old")
                         self.with_new_release.add(info.directory_id)
-                    else:  # whose place it was to take has left meanwhile
+                    else:  # the member to replace has already been removed
                         info = attrs.evolve(info, replaces=0)
                     continue
                 except FolkmootError:
@@ -126,7 +127,7 @@ class Newcomers:
         self._look()
 
     def _look(self) -> None:
-        """Another disk may get lost once the place is taken."""
+        """Poll until the lost member's removal has committed, and then allow another disk loss."""
         leader = self.world.leader()
         present = None if leader is None else leader.raft.configuration
         if (

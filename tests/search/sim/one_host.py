@@ -1,7 +1,8 @@
 """One background server and its clients on one host, as with `shared://`.
 
-Three faults differ here. A kill leaves the page cache and the clients. A power cut takes both. A
-failed write-back leaves the clients, and its pages stay readable until they are evicted.
+Three faults have different effects here. Killing the server preserves the page cache and the
+clients. A power cut destroys both. After a failed write-back, the clients keep running, and the
+unwritten pages stay readable until they are evicted.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ class HostDisk(SimDisk):
 
 
 class HostMember(Member):
-    """Usually a background server, and sometimes another opener, which syncs everything."""
+    """Usually starts as a background server, and sometimes as a server that syncs every write."""
 
     def _new_identity(self):
         level = self.world.level
@@ -184,7 +185,7 @@ class HostMember(Member):
 
 
 class LockUser(Application):
-    """Mostly takes locks, and sometimes does what must be synced."""
+    """Mostly takes locks, which need no sync, and sometimes issues commands that need one."""
 
     def start(self):
         self.claims.insert(1, Claim(self._lock(f"lock {self.client.number // 2}")))
@@ -238,7 +239,7 @@ class OneHost(Simulation):
         self.receipts = {}
         self.level = 5 if rng.random() < 0.05 else max(RELEASES)
         self.old_client = rng.choice(("", "", "", "c0"))
-        """This one takes no receipt."""
+        """The name of a client that, like older releases, holds no receipt; "" for none."""
         self.lease_rate = rng.choice((0.0, 0.5))
         self.trace.counts.update(dict.fromkeys((*COUNTED, "batches synced after a loss"), 0))
         self.checks = Checks(self, [*self._onlookers, *CHECKERS])

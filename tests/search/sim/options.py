@@ -1,11 +1,10 @@
-"""What can go wrong in one run, and how often: drawn from the seed, printed before the run.
+"""The faults and workload of one run, drawn from its seed.
 
-SWARM TESTING: each fault has probability zero in some runs. A run in which everything fails all the
-time never gets far enough to meet what is rare, and faults mask one another; so each run has its
-own mixture, and many have only one or two kinds.
+This is swarm testing: each kind of fault is disabled in some runs. Faults mask one another, and a
+run in which everything fails makes too little progress to reach rare states.
 
-Rates are events per true second. Times of the product are scaled so that much happens in a few
-simulated seconds: sessions time out after 1.5 to 6 s.
+Rates are events per simulated second. Timeouts are shortened so that a few seconds suffice: for
+example, sessions in a cluster time out after 1.5 to 6 s.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ import attrs
 from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
 
 STORED_SEEDS = 3000
-"""Seeds below this are stored for planted bugs: a new option leaves their runs as they are."""
+"""Seeds below this may be stored for planted bugs, so a new option must not change their runs."""
 CHURN_RATE = 0.9
-"""Changes of members a second: more than any seed draws."""
+"""Membership changes per second in the "churn" variant, which is more than any seed draws."""
 CHANGES = (
     "nothing",
     "members",
@@ -34,10 +33,11 @@ CHANGES = (
     "leases",
     "one-host",
 )
-"""What alone is to change about the cluster: nothing; its members; the same, often; disks,
-addresses and clusters are mixed up, too; access rules and quotas; the release that servers run;
-nothing, and the bounds of the code are low; nothing, and the disks are small; leases own grants;
-one server shares a host with its clients.
+"""The variants of a run that `--with` selects. `Options.with_changes` defines them.
+
+"members" changes the membership, "churn" does so often, and "mix-ups" adds `strangers.py`. "policy"
+changes access rules and quotas. "low-bounds" lowers the product's constants. The others, except
+"nothing", each have a module of the same name.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -51,26 +51,25 @@ _SMALL_LIMITS = LimitsConfig(
 
 
 class Fault(NamedTuple):
-    """One act of the nemesis, written as `crash@1.25/17`."""
+    """One injected fault, written as `crash@1.25/17`."""
 
     kind: str
     at_s: float
     position: int
-    """Where in the nemesis's random numbers its details are drawn: whom it hits, for how long."""
+    """The position in the nemesis's random stream from which the victim and duration are drawn."""
 
     def __str__(self) -> str:
         return f"{self.kind}@{self.at_s}/{self.position}"
 
     @classmethod
     def parse(cls, text: str) -> Fault:
-        """Read what `str` wrote."""
         kind, at_s, position = text.replace("@", "/").split("/")
         return cls(kind, float(at_s), int(position))
 
 
 @attrs.frozen(kw_only=True)
 class Options:
-    """One run. All zeros is a quiet run, which scripted schedules start from."""
+    """The parameters of one run. The defaults inject no faults, and scripts start from them."""
 
     seed: int = 0
     nodes: int = 3
@@ -81,161 +80,162 @@ class Options:
 
     # the network
     datagrams: bool = False
-    """Members' frames are lost, repeated and overtaken one by one, as if there were no TCP."""
+    """Whether frames between members are individually lost, duplicated and reordered."""
     drop: float = 0.0
     repeat: float = 0.0
     latency_s: float = 0.001
     tail: float = 0.0
-    """The part of frames that take much longer, up to `tail_s`."""
+    """The fraction of frames with a long delay, of up to `tail_s`."""
     tail_s: float = 0.5
     delay_rate: float = 0.0
-    """Every frame takes longer for several seconds, as after a change of route."""
+    """How often all frames become slower for several seconds, as after a change of route."""
     break_rate: float = 0.0
-    """Connections lost, with the frames that were under way from some point on."""
+    """How often a connection breaks, and loses some of its frames in flight."""
     silence_rate: float = 0.0
-    """Connections stop delivering, and neither end is notified. New ones work."""
+    """How often connections stop delivering without notice. New connections still work."""
     partition_rate: float = 0.0
     one_way_rate: float = 0.0
 
     # servers
     crash_rate: float = 0.0
     power_cut: float = 0.5
-    """The part of crashes in which what was not synced may be lost, in any subset and parts."""
+    """The fraction of crashes that are power cuts, which may lose any part of unsynced writes."""
     instant_restart: float = 0.5
     blackout_rate: float = 0.0
-    """All servers lose power at once."""
+    """How often all servers lose power at once."""
     memory_rate: float = 0.0
-    """A server has next to no memory for a while."""
+    """How often a server has almost no free memory for a while."""
     pause_rate: float = 0.0
     transfer_rate: float = 0.0
     stop_rate: float = 0.0
     member_rate: float = 0.0
-    """The leader changes to other voters and learners."""
+    """How often the voters and learners change. Disks are lost at half this rate."""
     mix_up_rate: float = 0.0
-    """Disks, addresses and clusters are mixed up. Then members found their cluster in the run, and
-    greet one another.
+    """How often a server moves, or one of another cluster appears. See `strangers.py`.
+
+    If this is nonzero, members bootstrap their cluster during the run, and use the real handshake.
     """
     clock_spread: float = 0.0
-    """Clocks run at rates within 1 +- this; beyond what leases allow for, nothing uses leases."""
+    """How far clock rates may differ from 1. See `uses_leases` and `Simulation.draw_rate`."""
     clock_change_rate: float = 0.0
     loop_s: float = 0.0
-    """How long a server's loop takes before it looks at what has arrived."""
+    """The delay between the arrival of input at a server and the turn that handles it."""
 
     # disks
     inline_sync: bool = False
     sync_s: float = 0.001
     slow_disk_rate: float = 0.0
     hung_disk_rate: float = 0.0
-    """No sync returns for several seconds, on one server or on all."""
+    """How often syncs hang for several seconds, on one server or on all."""
     disk_failure_rate: float = 0.0
     disk_bytes: int = 0
     """The capacity of the smallest disk for the whole run; 0: unlimited. See `small_disks.py`."""
     disk_spread: float = 0.0
-    """Each disk is either the smallest, or larger by up to this multiple of it."""
+    """Each disk exceeds `disk_bytes` by between zero and this multiple of `disk_bytes`."""
     encrypts: bool = False
     """Disks are encrypted; where servers compact, keys are rotated as well."""
 
     # compaction
     compacts: bool = False
-    """Every server compacts, as its own draw of `storage` says."""
+    """Whether servers compact often, with the low thresholds that `storage` draws."""
     step_s: float = 0.001
-    """How long a step of a compaction takes, or a small job beside the log."""
+    """The mean duration of a compaction step or another housekeeping job."""
     want_rate: float = 0.0
-    """Somebody wants a server's snapshot to speak for the present."""
+    """How often a server is asked for a snapshot of its current state."""
     full_disk_rate: float = 0.0
-    """A server's disk has next to nothing free for a while."""
+    """How often a server's disk is almost full for a while."""
     away_rate: float = 0.0
-    """A server is down so long that the others' logs do not reach back to it."""
+    """How often a server stays down for so long that it may need a snapshot to catch up."""
     transfer_crash: float = 0.0
-    """The part of chunks of a snapshot at which who sends or receives them crashes."""
+    """The probability that a server crashes when it sends or receives a snapshot chunk."""
     rot: float = 0.0
-    """The part of what is received of a snapshot in which a bit flips on the disk."""
+    """The probability that a bit flips on disk in a received snapshot chunk."""
     slice_bytes: int = 64 << 10
-    """So many bytes of records are serialised in one turn."""
+    """The bytes of snapshot records that a server serializes in one turn."""
     apply_bytes: int = 1 << 20
-    """About so many bytes of log are applied in one turn."""
+    """The approximate bytes of log that a server applies in one turn."""
     block_bytes: int = 64 << 10
-    """A block of a snapshot file, and a chunk of one that is sent."""
+    """The size of a snapshot file's blocks, and of a snapshot transfer's chunks."""
 
-    # answers
+    # responses
     frame_bytes: int = 256 << 10
-    """A frame of answers or events takes no more in once it has this. The smaller it is, the less
-    is taken of each client in a turn.
+    """The size at which a frame of results or events is full. `scale.py` derives other limits from
+    it, such as each client's share of a turn.
     """
     full_bytes: int = 1 << 20
-    """A connection with more unsent is told no more until there is room."""
+    """A connection with more unsent bytes than this counts as full, which pauses its output."""
 
     # clients
     work_rate: float = 12.0
-    """Steps of all clients together; a step is one or a few operations."""
+    """Operations per second of the main workload, over all clients, in bursts of up to `burst`."""
     burst: int = 3
     session_timeout_s: float = 2.0
     client_crash_rate: float = 0.0
     client_pause_rate: float = 0.0
     abandon: float = 0.0
-    """The part of calls that the application gives up on."""
+    """The fraction of calls without a callback that the application tries to cancel."""
     addresses_given: int = 0
-    """How many servers a client knows from the beginning, each client others; 0: all."""
+    """How many server addresses each client starts with, or 0 for all. Clients' lists differ."""
     prefer_leader: float = 0.7
-    """The part of clients that move to the leader."""
+    """The fraction of clients that move their connection to the leader."""
     read_part: float = 0.3
     hold_s: float = 0.3
-    """How long locks are held and elections led, at most."""
+    """The longest time for which an application means to hold a lock or a leadership."""
 
     # machines that fail
     fault_rate: float = 0.0
-    """Commands per client to machines that fail when they are told to."""
+    """Each client's rate of commands to `Fragile` machines."""
     mending: float = 0.0
-    """The part of restarts after which they do not fail at old entries."""
+    """The fraction of restarts after which `Fragile` no longer fails at old entries."""
     replays_first: bool = False
     """Servers apply their log before their first turn, as those with custom machines do."""
     replay_s: float = 0.0
-    """Servers keep their past and compact after this much replay time, as those on a real disk do.
-    A single server also finishes a compaction when it starts or stops."""
+    """The `compaction_replay_s` setting. If it is nonzero, servers keep restore points as on a real
+    disk, and a single server also finishes a compaction when it starts or stops.
+    """
     life_s: float = 0.0
     """On one host, each server is stopped or killed after at most this long."""
 
     primitive_rate: float = 0.0
-    """Commands per client to primitives that the application itself does not use."""
+    """Each client's rate of random commands from `every_primitive.py`."""
 
     history_rate: float = 0.0
-    """Commands per client to a map with a history."""
+    """Each client's rate of commands to a map with a history."""
 
     across_rate: float = 0.0
-    """What each client does across primitives: nested locks, transactions, one of several."""
+    """Each client's rate of steps in `across.py`, such as nested locks and transactions."""
 
     lease_rate: float = 0.0
-    """What each client does with leases that own grants and keys. Then servers have wall clocks
-    and boot IDs, and a power cut makes a server's clock jump.
+    """Each client's rate of lease operations. If it is nonzero, servers have wall clocks and boot
+    IDs, and a power cut makes a server's clock jump.
     """
     wall_jump_rate: float = 0.0
-    """A server's wall clock is set to another time."""
+    """How often a server's wall clock is set forward or back."""
 
     policy_rate: float = 0.0
-    """Changes of access rules and quotas. Then there are tenants, too: clients that they bind."""
+    """How often access rules and quotas change. If nonzero, the run includes `tenants.py`."""
     upgrade_rate: float = 0.0
-    """A server starts again with the next release of a machine, or with the old one again."""
+    """How often a server restarts with a machine's new release, or rolls back to the old one."""
 
     # limits
     small_limits: bool = False
-    """Of the configuration."""
+    """Whether the configurable limits, such as windows and caches, are tiny."""
     low_bounds: bool = False
-    """Of the code: see `tests/support/low_bounds.py`."""
+    """Whether constants in the product's code are lowered. See `tests/support/low_bounds.py`."""
     segment_bytes: int = 1 << 14
     padding: int = 0
-    """Bytes by which some values are longer than they need be."""
+    """The number of bytes appended to some values."""
 
     faults: tuple[Fault, ...] | None = None
-    """These in the place of random ones, as far as their kinds have a rate: see `shrink.py`."""
+    """Faults to inject instead of random ones, for `shrink.py`. Kinds with rate 0 are skipped."""
 
     @property
     def uses_leases(self) -> bool:
-        """Whether the clocks keep within what leases and local deadlines allow for."""
+        """Whether clock drift is small enough for leader leases and clients' local deadlines."""
         return self.clock_spread <= 0.045
 
     def raft(self) -> RaftConfig:
-        """The servers' configuration of consensus."""
-        if self.disk_bytes:  # scaled like the reserve, which must absorb a window
+        if self.disk_bytes:  # scaled down like the disk reserve, which must hold one window
             return RaftConfig(append_bytes_max=4 << 10, window_bytes=16 << 10)
         if not self.small_limits:
             return RaftConfig()
@@ -249,7 +249,6 @@ class Options:
         )
 
     def limits(self) -> LimitsConfig:
-        """The servers' and clients' limits."""
         return _SMALL_LIMITS if self.small_limits else _USUAL_LIMITS
 
     def disk_capacity(self, node_id: int) -> int | None:
@@ -259,7 +258,7 @@ class Options:
         return int(self.disk_bytes * (1 + extra)) or None
 
     def storage(self, node_id: int) -> StorageConfig:
-        """A server's configuration of its disk: each compacts at indexes of its own."""
+        """Return a server's storage settings, which may differ from the other servers'."""
         return attrs.evolve(self._storage(node_id), compaction_replay_s=self.replay_s)
 
     def _storage(self, node_id: int) -> StorageConfig:
@@ -281,7 +280,7 @@ class Options:
         )
 
     def describe(self) -> str:
-        """All values that differ from a quiet run's."""
+        """Format the seed, the size of the run, and every other option that is not the default."""
         quiet = Options()
         fields = [field.name for field in attrs.fields(Options)]
         shown = [
@@ -307,7 +306,7 @@ class Options:
         return cls(**values)
 
     def replay(self) -> str:
-        """The shortest command that makes this run."""
+        """Return the shortest shell command that replays this run."""
         for changes in ("", *CHANGES):
             if self == Options.draw(self.seed, changes=changes):
                 return f"make sim SEED={self.seed}" + (f" WITH={changes}" if changes else "")
@@ -315,7 +314,7 @@ class Options:
 
     @property
     def greets(self) -> bool:
-        """Whether members speak only to those who say who they are."""
+        """Whether members check each other's identity with the real handshake."""
         return self.mix_up_rate > 0.0
 
     @property
@@ -324,7 +323,7 @@ class Options:
         return self.member_rate > 0.0
 
     def with_changes(self, changes: str) -> Options:
-        """The same run, in which this changes: one of CHANGES."""
+        """Return these options adapted to a variant, which is one of `CHANGES`."""
         if changes == "nothing":
             return self
         if changes == "low-bounds":
@@ -368,7 +367,7 @@ class Options:
         )
 
     def _with_leases(self) -> Options:
-        """Some runs have one server, whose downtime counts. Others change members or rules."""
+        """Add leases. Some runs get a single server, whose downtime counts towards expiry."""
         rng = random.Random(f"folkmoot leases {self.seed}")
         options = attrs.evolve(
             self,
@@ -408,12 +407,12 @@ class Options:
         )
 
     def over_streams(self) -> Options:
-        """The same without datagrams: members say who they are when a connection begins."""
+        """Disable datagrams, for runs that depend on the handshake of each connection."""
         return attrs.evolve(self, datagrams=False, drop=0.0, repeat=0.0)
 
     @classmethod
     def draw(cls, seed: int, nodes: int | None = None, changes: str = "") -> Options:
-        """The options of a seed; `nodes` and `changes` override what it says about them."""
+        """Draw the options of a seed. `nodes` and `changes` override the drawn values."""
         rng = random.Random(f"folkmoot options {seed}")
         maybe = Maybe(rng)
         drawn_nodes = rng.choice((3, 3, 5))
@@ -479,17 +478,16 @@ def _draw_changes(seed: int) -> list[str]:
 
 
 class Maybe:
-    """Draws that are zero in some runs."""
+    """Draws options that are disabled in some runs."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
 
     def happens(self, probability: float) -> bool:
-        """Draw yes or no."""
         return self._rng.random() < probability
 
     def rate(self, probability: float, low: float, high: float) -> float:
-        """Draw zero, or a value between two."""
+        """With the given probability, return a value from `low` to `high`; otherwise zero."""
         value = round(self._rng.uniform(low, high), 3)
         return value if self.happens(probability) else 0.0
 
@@ -549,7 +547,7 @@ def _draw_compaction(rng: random.Random, maybe: Maybe) -> dict[str, Any]:
 
 
 def _draw_answers(rng: random.Random) -> dict[str, Any]:
-    """Mostly so small that answers are split, and wait for room."""
+    """Draw sizes that are usually small enough to split responses and cause backpressure."""
     return {
         "frame_bytes": rng.choice((1, 64, 512, 256 << 10)),
         "full_bytes": rng.choice((32, 256, 2048, 1 << 20)),

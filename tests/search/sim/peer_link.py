@@ -40,7 +40,7 @@ class PeerLink:
         self.network = network
         self.source = source
         self.target = target
-        """The server at that member's address, which may be a stranger."""
+        """The server at the address of member `node_id`. It may belong to another cluster."""
         self.node_id = target.node_id
         self.stream: Stream | None = None
         self.is_full = False
@@ -101,7 +101,7 @@ class PeerLink:
         self._tell(self._monitor.dial_by)
 
     def _tell(self, record: Callable[[float], None]) -> None:
-        """Give the monitor an input, and follow its timer."""
+        """Call a monitor method with the current time, and reset the timer to the new deadline."""
         record(self.source.clock.now())
         self._timer.set(self.source.clock.true(self._monitor.due_at))
 
@@ -147,7 +147,7 @@ class PeerLink:
         _when_running(target, partial(target.on_peer_hello, source.node_id))
 
     def _greet(self) -> Mapping[str, Any] | None:
-        """Return what the other says of itself, if the two may speak."""
+        """Run the handshake. Return the target's details, or None if the link may not be used."""
         source, target = self.source, self.target
         if not self.network.options.greets:
             return target.multiplexer.directory.machines()
@@ -176,7 +176,7 @@ class PeerLink:
     def _deliver(self, stream: Stream, data: bytes | None) -> None:
         target = self.target
         if data is None:
-            return  # the source has closed it, and is dialing already
+            return  # the source has closed the connection, and is already redialing
         if not target.is_up or target.life != self._target_life:
             stream.drop()
             if stream is self.stream:  # the host resets the connection

@@ -1,6 +1,6 @@
-"""Draw one run: gathers what `picture.html` shows, and puts it into that page.
+"""Draw one run, by collecting its data and embedding it in `picture.html`.
 
-Looking changes nothing: the run has the same trace with and without a picture.
+Drawing has no effect on the run or its trace.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ MARKS = {
     **dict.fromkeys(("low memory", "last fault"), "fault"),
     "event": "event",
 }
-"""Records of the trace that are drawn, and as what."""
+"""The kinds of trace record that are drawn as marks, each with its kind of mark."""
 
 
 @attrs.define(eq=False, slots=False)
 class Onlooker(Checker):
-    """Checks nothing, and notes what everybody was and did."""
+    """Uses the checker hooks to record states and calls for the picture. It checks nothing."""
 
     items: list[Item] = attrs.field(factory=list)
     _spans: dict[tuple[str, str], Item] = attrs.field(factory=dict)
-    """(lane, shape) -> what is going on there."""
+    """(lane, shape) -> the span that is still open."""
 
     def look(self) -> None:
-        """Note where everybody stands after an event."""
+        """Record the state of every server and client after a scheduler event."""
         world = self.world
         found = {(one.name, "state"): _state_of_server(one) for one in world.members.values()}
         found |= {(one.name, "state"): _state_of_client(one) for one in world.clients.values()}
@@ -134,7 +134,7 @@ def _marks(world: Simulation) -> Iterator[Item]:
 
 
 def observe(options: Options) -> dict[str, Any]:
-    """Run to the end, or to a failure; return what is to be drawn."""
+    """Run to the end or to a failure, and return the data for the picture."""
     world = (OneHost if options.one_host else Simulation)(options, onlookers=[Onlooker])
     onlooker, failed = world.checker(Onlooker), ""
     world.scheduler.after_event = onlooker.look

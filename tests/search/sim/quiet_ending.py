@@ -24,23 +24,23 @@ def silence_everything(world: Simulation, victim: Member) -> None:
 
 
 def cut_from_members(world: Simulation, victim: Member) -> None:
-    """Clients still reach the victim."""
+    """Partition the victim from the other members, but not from clients."""
     world.network.block(way for one in world.up for way in both(victim.name, one.name))
 
 
 def cut_from_clients(world: Simulation, victim: Member) -> None:
-    """Members still reach the victim."""
+    """Partition the victim from clients, but not from the other members."""
     clients = world.clients.values()
     world.network.block(way for one in clients for way in both(victim.name, one.name))
 
 
 def pause(world: Simulation, victim: Member) -> None:
-    """The victim's host still accepts connections."""
+    """Suspend the victim. Its host still accepts connections."""
     victim.pause()
 
 
 def end_quietly(world: Simulation) -> None:
-    """Strike a cluster that is at rest, and run until both checks have judged it."""
+    """Inject a fault into a settled cluster, and wait for `CommitsSoon` and `ServedSoon`."""
     rng, scheduler = world.random("quiet ending"), world.scheduler
     victim = rng.choice([world.leader(), None]) or rng.choice(world.up)
     strike = silence_everything
@@ -53,4 +53,5 @@ def end_quietly(world: Simulation) -> None:
         client.application.probe()
     began, served = scheduler.now, world.checker(ServedSoon)
     scheduler.run(began + DURATION_MAX_S, lambda: served.applied_at > began)
-    scheduler.run(scheduler.now + 2 * ATTEMPT_S)  # a client that still searches takes a turn
+    # Give clients that are still searching a turn, in which `ServedSoon` checks them.
+    scheduler.run(scheduler.now + 2 * ATTEMPT_S)

@@ -39,7 +39,7 @@ class Till(Machine):
 
 
 class NewTill(Till):
-    """Changes what a command does, and adds one."""
+    """The new release of `Till`, which changes the result of `sell` and adds `refund`."""
 
     type_version = 2
 
@@ -48,6 +48,5 @@ class NewTill(Till):
 
     @command
     def refund(self, context: Context) -> None:
-        """Give something back."""
         context.accept()
         self.total -= 1

@@ -1,4 +1,4 @@
-"""Constants of the product that are made smaller for a run, so that much is done in many steps."""
+"""Shrinks the product's constants, so that even a small workload is split into many steps."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.low_bounds import LIMITS, PORTIONS, lowered
 
 @contextlib.contextmanager
 def scaled(options: Options) -> Iterator[None]:
-    """Run the block with what the options say in the place of the constants."""
+    """Patch the constants with values derived from the options, for the duration of the block."""
     values: list[tuple[ModuleType, str, float]] = [
         (compacting, "SLICE_BYTES", options.slice_bytes),
         (compacting, "RETRY_S", 1.0),

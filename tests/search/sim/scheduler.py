@@ -13,14 +13,15 @@ from typing import Any, TypeVar
 R = TypeVar("R")
 NEVER = float("inf")
 _SAME_TIME_MAX = 20_000
-"""So many events without time passing are a loop that spins."""
+"""This many events at one instant fail the run as a busy loop."""
 _EVENTS_MAX, _EVENTS_PER_S_MAX = 20_000, 5_000
-"""More events than this, and so many per second, are a storm: everybody answers everything (B11).
-An ordinary run has a tenth of that, the busiest a quarter."""
+"""The event budget of a run: a base, plus an amount for each simulated second. Exceeding it
+indicates a message storm (bug B11). A typical run uses a tenth, and the busiest a quarter.
+"""
 
 
 class Scheduler:
-    """All events to come. `now` is the true time, which no simulated program can see."""
+    """The queue of future events. `now` is the true time, which no simulated program can see."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -36,12 +37,11 @@ class Scheduler:
         heapq.heappush(self._heap, (when if when > self.now else self.now, self._number, act, args))
 
     def after(self, delay_s: float, act: Callable[..., None], *args: Any) -> None:
-        """Call `act(*args)` after so long."""
         self._number += 1
         heapq.heappush(self._heap, (self.now + delay_s, self._number, act, args))
 
     def run(self, until: float, done: Callable[[], bool] | None = None) -> bool:
-        """Let events happen up to a time, or until `done()`; say whether it was done."""
+        """Run events up to time `until`. Return True as soon as `done()` holds after an event."""
         heap = self._heap
         while heap and heap[0][0] <= until:
             when, _, act, args = heapq.heappop(heap)
@@ -57,7 +57,7 @@ class Scheduler:
             if args:
                 act(*args)
             else:
-                act()  # which the interpreter calls much faster
+                act()  # much faster than unpacking empty arguments
             if self.after_event is not None:
                 self.after_event()
             if done is not None and done():
@@ -67,7 +67,7 @@ class Scheduler:
 
 
 class Timer:
-    """One wake-up of somebody, which moves about. Moving it later costs nothing."""
+    """A one-shot timer that can be reset. Postponing it adds no event to the heap."""
 
     __slots__ = ("_act", "_due", "_pending", "_scheduler")
 
@@ -76,12 +76,12 @@ class Timer:
         self._act = act
         self._due = NEVER
         self._pending = [NEVER]
-        """The times at which the heap will call `_fire`, falling. One that was set before an
-        earlier one serves again afterwards: a loop is woken early far more often than it is due.
+        """The times at which the scheduler will call `_fire`, in descending order. The later calls
+        are reused after an early wake-up, which is far more common than a timeout.
         """
 
     def set(self, when: float) -> None:
-        """Wake up then, and not at any time set before."""
+        """Fire at `when`, instead of at any time set before."""
         self._due = when
         if when < self._pending[-1]:
             self._pending.append(when)
@@ -105,23 +105,21 @@ class Clock:
         self._true, self._local = scheduler.now, start
 
     def now(self) -> float:
-        """What the clock shows."""
         return self._local + (self._scheduler.now - self._true) * self.rate
 
     def true(self, local: float) -> float:
-        """The true time at which it will show `local`; a moment later, never earlier."""
+        """Convert a time on this clock to true time, rounded up so that no timer fires early."""
         if local == NEVER:
             return NEVER
         return self._true + (local - self._local) / self.rate + 1e-9
 
     def set_rate(self, rate: float) -> None:
-        """Run at another rate from now on."""
         self._local, self._true = self.now(), self._scheduler.now
         self.rate = rate
 
 
 def end_of(steps: Generator[Any, None, R]) -> R:
-    """Take all steps at once; return what comes of them."""
+    """Run a generator to its end, and return its return value."""
     while True:
         try:
             next(steps)

@@ -1,7 +1,7 @@
-"""Scripted schedules, for what random runs meet too rarely: each takes the place of the nemesis.
+"""Scripts that replace the nemesis, to reach situations that are too rare in random runs.
 
-A script is called once, when the run begins; it schedules what shall happen. `catch` waits for a
-moment that depends on the run itself.
+A script is called once, at the start of the run, and schedules its faults. It can use `catch` to
+wait for a condition. Section numbers refer to the Raft dissertation.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ STEP_S = 0.002
 
 
 def catch(world: Simulation, moment: Callable[[], bool], act: Callable[[], None]) -> None:
-    """Call `act` as soon as `moment()` holds; look again and again until then."""
+    """Poll `moment()`, and call `act` once, as soon as it returns true."""
 
     def look() -> None:
         if moment():
@@ -30,21 +30,21 @@ def catch(world: Simulation, moment: Callable[[], bool], act: Callable[[], None]
 
 
 def parts(world: Simulation) -> tuple[Member, list[Member]]:
-    """The leader, and the others."""
+    """Return the leader and a list of the other members."""
     leader = world.leader()
     assert leader is not None, "nobody leads"
     return leader, [member for member in world.members.values() if member is not leader]
 
 
 def both(one: Member, other: Member) -> set[Way]:
-    """Both ways between two."""
     return {(one.name, other.name), (other.name, one.name)}
 
 
 def candidate_beside_a_lease(world: Simulation) -> None:
-    """§4.2.3: the leader and one follower do not reach each other; the other follower has both.
+    """Cut the link between the leader and one follower, which then campaigns (§4.2.3).
 
-    The lonely one campaigns. Were the other to vote for it, the leader's lease would still hold.
+    The other follower reaches both. It must refuse its vote, because the leader's lease still
+    holds.
     """
 
     def cut() -> None:
@@ -55,9 +55,9 @@ def candidate_beside_a_lease(world: Simulation) -> None:
 
 
 def restart_beside_a_lease(world: Simulation) -> None:
-    """C7: as above, and the follower that has both restarts when the lonely one is to campaign.
+    """Like `candidate_beside_a_lease`, but restart the connected follower before the vote (bug C7).
 
-    At that moment the leader is cut off, so that nobody tells the follower of it again.
+    The leader is cut off at that moment, so the restarted follower gets no further heartbeat.
     """
 
     def cut() -> None:
@@ -79,7 +79,7 @@ def restart_beside_a_lease(world: Simulation) -> None:
 
 
 def answers_much_later_than_questions(world: Simulation) -> None:
-    """C4: the followers get a heartbeat and nothing after it; their answers take 0.35 s."""
+    """Delay the replies to a leader's last heartbeat by about 0.35 s, then isolate it (bug C4)."""
 
     def hold_answers() -> None:
         leader, followers = parts(world)
@@ -99,7 +99,7 @@ def answers_much_later_than_questions(world: Simulation) -> None:
 
 
 def reads_beside_a_silent_majority(world: Simulation) -> None:
-    """More rounds of reads than consensus takes at once: the leader hears nobody for a while."""
+    """Briefly isolate the leader, so that more read rounds are pending than Raft accepts."""
 
     def cut() -> None:
         leader, followers = parts(world)
@@ -110,10 +110,10 @@ def reads_beside_a_silent_majority(world: Simulation) -> None:
 
 
 def slow_leader_cut_off(world: Simulation) -> None:
-    """§6.4: a leader whose clock goes at half speed learns late that it leads nobody any more.
+    """Isolate the leader and halve its clock rate, so that it steps down late (§6.4).
 
-    Clients are still with it, while others write through the new leader. What it answers to default
-    reads then is stale, unless it asks a majority first.
+    Some clients stay with it while others write through the new leader. Its reads are then stale,
+    unless it confirms them with a majority.
     """
 
     def cut() -> None:
@@ -125,10 +125,11 @@ def slow_leader_cut_off(world: Simulation) -> None:
 
 
 def move_in_the_midst_of_commands(world: Simulation) -> None:
-    """A server with a slow disk answers nobody, and then its last commands stall on their way.
+    """Make a client change servers while only some of its commands have been applied.
 
-    A client moves to another, where the first of its commands are applied already. The last ones
-    are applied there before the client's own repetition of the first arrives.
+    A follower with a slow disk returns no results, and its last forwarded commands stall. The
+    client moves to a server that has already applied its first commands. The last commands are
+    applied there before the client's retry of the first ones arrives.
     """
 
     def slow() -> None:
@@ -167,9 +168,9 @@ def move_in_the_midst_of_commands(world: Simulation) -> None:
 
 
 def leader_whose_first_entry_takes_long(world: Simulation) -> None:
-    """C1: a new leader does not know yet how much is committed, and its first entry takes long.
+    """Delay a new leader's first entry, so that its commit index stays outdated (bug C1).
 
-    The old leader had told clients of its last commits, and nobody else.
+    The old leader has reported its last commits to clients, but not to its followers.
     """
 
     def crash() -> None:
@@ -190,10 +191,9 @@ def leader_whose_first_entry_takes_long(world: Simulation) -> None:
 
 
 def disks_that_run_low(world: Simulation) -> None:
-    """Disks and memory come to have less free than the reserve, and have room again, beside all
-    other faults.
+    """Repeatedly take free disk space and memory below their reserves, on top of random faults.
 
-    No disk fills up: what is taken while one is low stays far below what is left.
+    No disk fills up, because servers write far less during a shortage than the space that is left.
     """
     rng = world.random("room")
 
@@ -213,9 +213,9 @@ def disks_that_run_low(world: Simulation) -> None:
 
 
 def left_behind_while_it_compacts(world: Simulation) -> None:
-    """E3, E9: a follower that is cut off begins to compact; then only a snapshot can help it.
+    """Make a follower start a compaction just before it is sent a snapshot (bugs E3, E9).
 
-    The leader compacts meanwhile until its log does not reach back to the follower's end.
+    The follower is cut off until the leader has trimmed its log past the follower's last entry.
     """
 
     def cut() -> None:

@@ -15,7 +15,7 @@ BUSY = Options(
     work_rate=60.0,
     burst=1,
 )
-"""Clients that would notice each moment in which they are not served."""
+"""A workload that is busy enough to reveal even a short gap in service."""
 
 
 def cut_off_from_the_members(world: Simulation) -> None:
@@ -25,12 +25,12 @@ def cut_off_from_the_members(world: Simulation) -> None:
 
 
 def vanishes(world: Simulation) -> None:
-    """The leader's machine is gone: nothing is answered, not even that it is gone."""
+    """Drop all traffic to and from the leader, without resetting its connections."""
     vanish(world, parts(world)[0])
 
 
 def vanish(world: Simulation, member: Member) -> None:
-    """A server's machine is gone."""
+    """Drop all traffic to and from a server, without resetting its connections."""
     others = [one.name for one in world.members.values() if one is not member]
     names = [*others, *(client.name for client in world.clients.values())]
     world.network.block(way for name in names for way in ((name, member.name), (member.name, name)))

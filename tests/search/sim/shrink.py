@@ -1,9 +1,8 @@
-"""Make a failing run small: less time, fewer faults, servers, clients, operations and options.
+"""Minimize a failing run: less time, and fewer faults, servers, clients, operations and options.
 
-The faults that struck are written down, so that each can be left out while the others stay what
-they were. Then one simplification after the other is tried, and kept if the run still fails in the
-same way, until none helps. Any change moves the timing of all that follows, so the result is small
-and certainly fails, but need not be the smallest there is.
+The injected faults are recorded, so that one can be removed without changing the others. Each
+simplification is kept if the run still fails in the same way. Any change shifts the timing of later
+events, so the result always fails but may not be the smallest such run.
 """
 
 from __future__ import annotations
@@ -21,16 +20,18 @@ T = TypeVar("T")
 RUNS = 200
 _QUIET = Options()
 _SIZES = ("seed", "nodes", "clients", "duration_s", "work_rate", "burst", "faults")
-"""Options that are no simpler for having the value of a quiet run."""
+"""Options for which the default value is not necessarily simpler."""
 _NEEDS = {
     "mix_up_rate": "member_rate",
     **dict.fromkeys(("want_rate", "full_disk_rate", "away_rate"), "compacts"),
 }
-"""No seed draws the one without the other, and such a run might fail for that alone."""
+"""Option -> the option that it requires. No seed draws the first without the second, and such a run
+might fail for that reason alone.
+"""
 
 
 class Shrinker:
-    """The smallest failing run so far."""
+    """Searches for a smaller failing run. `options` and `failure` hold the smallest so far."""
 
     def __init__(self, options: Options, failure: Failure, runs: int = RUNS) -> None:
         self.options = options
@@ -68,7 +69,7 @@ class Shrinker:
             if not self._try(duration_s=round(self.options.duration_s * 0.6, 1)):
                 break
         if self.options.faults:
-            # The first second is for the first election.
+            # Move the faults earlier, but leave one second for the first election.
             idle_s = max(0, int(self.options.faults[0].at_s) - 1)
             for by_s in (idle_s, idle_s // 2, 0):
                 faults = [
@@ -96,7 +97,7 @@ class Shrinker:
         return [name for name in names if getattr(self.options, name) != getattr(_QUIET, name)]
 
     def _try(self, **changes: Any) -> bool:
-        """Keep the changes if the run fails as before; say whether it does."""
+        """Keep the changes, and return True, if the run still fails in the same way."""
         options = attrs.evolve(self.options, **changes)
         if options in self._tried or len(self._tried) > self._runs:
             return False
@@ -114,7 +115,7 @@ class Shrinker:
 
 
 def _parts(whole: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Yield all of it, then its halves, its quarters, and so on down to each one alone."""
+    """Yield the whole sequence, then its halves, its quarters, and so on down to single items."""
     size = len(whole)
     while size:
         yield from (whole[at : at + size] for at in range(0, len(whole), size))

@@ -1,14 +1,13 @@
-"""One run: a cluster, its clients and its faults, from the options; then healing and rest.
+"""One run of a cluster and its clients, in four phases.
 
-    faults   for `duration_s`: the nemesis strikes, applications work
-    healing  everything is up, all ways are open, nothing is slow; applications begin nothing new
-    rest     within ten election timeouts there is a leader, a command commits, all servers have
-             applied the same, and every call has ended as ok, failed or unknown; compactions end,
-             logs are trimmed, and so once more for whatever is left
-    ending   one last fault, and quiet for the checks of availability (`quiet_ending.py`)
+* Faults: for `duration_s`, applications work while the nemesis injects faults.
+* Healing: servers restart, partitions and delays end, and applications start no new work.
+* Rest: within time limits, a leader must emerge, a command must commit, every call must end, and
+  all servers must catch up, finish compacting and trim their logs.
+* Ending: one last fault tests availability, in unscripted runs with clients (`quiet_ending.py`).
 
-A SCRIPT may take the place of the nemesis: a function that is called with the simulation when it
-has begun, and schedules what it likes.
+A script may replace the nemesis. It is called with the simulation at the start of the run, and
+schedules its own faults.
 """
 
 from __future__ import annotations
@@ -61,17 +60,17 @@ REGISTRY = Registry.of([*BUILTIN_MACHINES, Fragile])
 OLD_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, Till])
 NEW_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, NewTill])
 REST_TIMEOUTS = 10
-"""So many election timeouts after healing there is a leader and everybody has caught up."""
+"""The base time limit for each stage of recovery after healing, in election timeouts."""
 FOUNDING_S = 5.0
-"""So much longer where the first members may have to agree on their cluster first."""
+"""Extra time for recovery in runs whose members may still have to bootstrap the cluster."""
 TRANSFER_S = 20.0
-"""So much longer it may take where a server must be sent a snapshot."""
+"""Extra time for recovery in runs in which a server may need a snapshot transfer."""
 ENTRY_S = 0.05
-"""So much longer for each entry that a server lacks: some runs send them almost one by one."""
+"""Extra time for each entry that a server lacks, because some runs send them almost singly."""
 COMPACTED_S = 40.0
-"""So long after that no compaction is due or under way, and the log is trimmed."""
+"""The base time limit for finishing all compactions and trimming the logs."""
 STEPS_PER_ENTRY = 0.5
-"""So many steps longer for each entry that is not compacted yet: a step may take only two."""
+"""Extra compaction steps allowed for each uncompacted entry. A step may handle as few as two."""
 
 
 @attrs.frozen
@@ -86,19 +85,19 @@ class Outcome:
 
 
 class Failure(AssertionError):
-    """A run with a violation: what, how to replay it, and the last part of the trace."""
+    """A failed run. The message has the error, the end of the trace and a replay command."""
 
     what: str
     """The error, in one line."""
     kind: str
-    """What stays the same when another run fails for the same reason."""
+    """A signature that is equal for runs that fail for the same reason. See `_kind_of`."""
     at_s: float
     faults: tuple[Fault, ...]
-    """What the nemesis had done until then."""
+    """The faults that the nemesis injected before the failure."""
 
 
 class Simulation:
-    """Everything of one run."""
+    """Owns the scheduler, network, servers, clients and checkers of one run."""
 
     application_type = Application
 
@@ -111,10 +110,10 @@ class Simulation:
     ) -> None:
         self.options = options
         self.registry = OLD_RELEASE if options.upgrade_rate else REGISTRY
-        """The machines that the cluster is founded with."""
+        """The state machines with which the cluster is bootstrapped."""
         self.newest_registry = NEW_RELEASE if options.upgrade_rate else REGISTRY
         self.faults: set[int] = set()
-        """Entries at which a machine has failed."""
+        """The log indexes at which a state machine has failed on any server."""
         self.scheduler = Scheduler()
         self.trace = Trace(self.scheduler)
         self.network = Network(options, self.scheduler, self.trace, self.random("network"))
@@ -139,15 +138,14 @@ class Simulation:
         self.strangers = Strangers(self, self.random("strangers"))
         self.nemesis = Nemesis(self, self.random("nemesis"))
         self._nobody = Member(self, NodeId(0), Clock(self.scheduler, 1.0, 0.0))
-        """Who never answers."""
+        """A server that never starts, and so refuses connections at vacated addresses."""
         self._make_members()
 
     def random(self, purpose: str) -> Random:
-        """A generator for one purpose, so that no purpose disturbs another."""
+        """Return a separate generator for a purpose, so that its draws do not affect the others."""
         return Random(f"folkmoot {self.options.seed} {purpose}")
 
     def checker(self, kind: type[C]) -> C:
-        """The checker of this kind."""
         return next(one for one in self.checks.checkers if isinstance(one, kind))
 
     def _make_members(self) -> None:
@@ -170,20 +168,19 @@ class Simulation:
         self.arrived(member)
 
     def arrived(self, member: Member) -> None:
-        """A server is at its address from now on."""
+        """Route connections for the server's client address to that server."""
         address = member.config.member().client_address
         self.by_address[address] = member
         self.first_used_at.setdefault(address, self.scheduler.now)
 
     def left(self, member: Member) -> None:
-        """A server is not any more where it was."""
+        """Make the server's client address refuse connections, because the server is moving."""
         address = member.config.member().client_address
-        if self.by_address.get(address) is member:  # else another one has come there
+        if self.by_address.get(address) is member:  # another server may have taken the address
             self.by_address[address] = self._nobody
 
     @property
     def up(self) -> list[Member]:
-        """The servers that run."""
         return [member for member in self.members.values() if member.is_up]
 
     def new_clock(self) -> Clock:
@@ -191,7 +188,7 @@ class Simulation:
         return Clock(self.scheduler, self.draw_rate(rng), rng.uniform(10.0, 10_000.0))
 
     def draw_rate(self, rng: Random) -> float:
-        """A clock's rate within the spread; a wide spread goes from half to double."""
+        """Draw a clock rate within `clock_spread` of 1. A spread of 0.5 gives 0.5 to 2."""
         spread = self.options.clock_spread
         rate = 1.0 + rng.uniform(-spread, spread)
         return rate if spread < 0.5 or rate < 1.0 else 1.0 + 2 * (rate - 1.0)
@@ -205,36 +202,36 @@ class Simulation:
     # -- what happens to members and clients ---------------------------------------------------
 
     def power_cut(self) -> bool:
-        """Whether the next crash takes what was not synced."""
+        """Draw whether a crash is a power cut, which may lose unsynced writes."""
         return self._world_rng.random() < self.options.power_cut
 
     def crashed(self, member: Member) -> None:
-        """A server is down; it starts again, at once or later."""
+        """Schedule the restart of a server that has crashed or stopped."""
         rng = self._world_rng
         if self.is_healing or rng.random() < self.options.instant_restart:
             delay_s = rng.random() * 0.03
         else:
             delay_s = rng.uniform(0.3, 3.0)
         if self.options.crash_rate and not self.is_healing and rng.random() < 0.2:
-            # The power goes again while it recovers.
+            # Cut the power during the recovery.
             member.disk.files.cut_power_at = member.disk.files.operations + rng.randint(1, 4)
         self.scheduler.after(delay_s, member.start)
 
     def sent_away(self, member: Member, why: Exception) -> None:
-        """A server stops, as it is no member."""
+        """Handle a server that stops because it was told that it is not a member."""
         self.trace.add("sent away", member.name, str(why))
         if member is self.strangers.present:
             self.trace.count("servers sent away")
             self.strangers.leave(member)
         elif member.replica.lifecycle.founding is not None and self.strangers.may_be_heard:
-            # Its directory is new, and somebody says that it lost the old one: it is started again.
+            # A stranger told this bootstrapping server that it had lost its data. Restart it.
             self.trace.count("new servers misled")
             member.crash(power_cut=False)
         else:
             raise Violation(f"server {member.name} was sent away: {why}")
 
     def start_client(self, number: int) -> None:
-        """Start a client under a number, unless one lives."""
+        """Start the client with this number, unless it is already running."""
         old = self.clients.get(number)
         if old is None or not old.is_alive:
             life = self._lives[number] = self._lives.get(number, 0) + 1
@@ -249,7 +246,7 @@ class Simulation:
         return max(leading, key=lambda member: member.raft.term, default=None)
 
     def some_member(self) -> Member:
-        """A server that has applied everything."""
+        """Return the running server with the highest applied index."""
         up = [member for member in self.members.values() if member.is_up]
         return max(up, key=lambda member: member.multiplexer.index)
 
@@ -281,7 +278,7 @@ class Simulation:
         return self
 
     def _heal(self) -> None:
-        """Undo everything that the nemesis did."""
+        """Stop the nemesis, undo its faults except silenced connections, and drain the clients."""
         self.trace.add("healing")
         self.is_healing = self.nemesis.is_over = self.network.calm = True
         self.network.heal()
@@ -303,7 +300,7 @@ class Simulation:
             client.clock.set_rate(1.0)
             client.resume()
             if client.is_alive and client.is_stranded:
-                client.crash()  # its operator gives it the new addresses
+                client.crash()  # an operator would restart it with the new addresses
             if client.is_alive:
                 client.application.drain()
             else:
@@ -317,7 +314,7 @@ class Simulation:
         self._within(patience_s, self._is_led, "there is no leader")
         if self.options.member_rate:
             self.nemesis.restore_members()
-            # One may have led alone: then all others are sent the snapshot, and share the rate.
+            # If the leader was the only member, all others need snapshots and share the bandwidth.
             patience_s = REST_TIMEOUTS * timeout_s + len(self.members) * TRANSFER_S
             self._within(patience_s, self._all_vote, "a change of members has not ended")
         if self.options.upgrade_rate:
@@ -340,10 +337,11 @@ class Simulation:
             self._compact_everything()
 
     def _demand_level(self, patience_s: float, timeout_s: float) -> None:
-        """All servers have applied the same.
+        """Require all servers to reach the same applied index.
 
-        Where keep-alives come as often as heartbeats, followers hear of each commit only with the
-        next entry, so they are never level. Then they must have what the leader had a moment ago.
+        If keep-alives are as frequent as heartbeats, followers learn of each commit only with the
+        next entry, and always trail. They must then apply the current last entry within
+        `timeout_s`.
         """
         if self._is_level() or self.scheduler.run(self.scheduler.now + patience_s, self._is_level):
             return
@@ -355,7 +353,7 @@ class Simulation:
             raise Violation(f"Liveness: {text}\n{self.state()}")
 
     def _compact_everything(self) -> None:
-        """Once more, and now up to the end: what is left of the log is what is to be kept."""
+        """Compact every server up to its applied index, and run the `rested` checks."""
         for member in self.members.values():
             member.replica.compacting.request(member.multiplexer.index)
             member.wake()
@@ -402,7 +400,7 @@ class Simulation:
         return all(member.is_up and member.is_at_rest for member in self.members.values())
 
     def state(self) -> str:
-        """Where everybody stands, for a failure."""
+        """Describe every server and client, for a failure message."""
         lines = []
         for member in self.members.values():
             if member.is_up:
@@ -424,7 +422,6 @@ class Simulation:
         return sum(len(store._log.segments) - 1 for store in stores)
 
     def outcome(self) -> Outcome:
-        """What came of it."""
         scheduler = self.scheduler
         return Outcome(
             self.options,
@@ -435,7 +432,7 @@ class Simulation:
         )
 
     def judge(self, tail: int = 60) -> Outcome:
-        """Run to the end. Raises Failure for whatever goes wrong."""
+        """Run to the end with scaled constants and nonce checks. Wrap any error in `Failure`."""
         try:
             with scaled(self.options), watched_nonces():
                 return self.run().outcome()
@@ -459,7 +456,7 @@ class Simulation:
 
 
 def _kind_of(error: Exception) -> str:
-    """A violation's words up to its first number; for any other error, where it was raised."""
+    """Return a violation's text up to its first digit, or another error's type and location."""
     if isinstance(error, Violation):
         return re.split(r"[\d\n]", str(error))[0]
     place = traceback.extract_tb(error.__traceback__)[-1]
@@ -467,7 +464,7 @@ def _kind_of(error: Exception) -> str:
 
 
 def simulate(options: Options, script: Script | None = None, *, tail: int = 60) -> Outcome:
-    """Run to the end. Raises Failure, with the line that replays it, for whatever goes wrong."""
+    """Run a simulation. Any error is raised as a `Failure` that includes a replay command."""
     from tests.search.sim.one_host import OneHost  # it imports this module
 
     return (OneHost if options.one_host else Simulation)(options, script).judge(tail)
@@ -475,9 +472,7 @@ def simulate(options: Options, script: Script | None = None, *, tail: int = 60) 
 
 @functools.cache
 def clean(options: Options, script: Script | None) -> Outcome:
-    """What `simulate` returns, found out once: several tests ask for the same run, which is always
-    the same.
-    """
+    """A cached `simulate`, because runs are deterministic and several tests need the same ones."""
     return simulate(options, script)
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 STEP_S = 0.04
 PATIENCE_S = 60.0
-"""A low disk starts a compaction every 10 s, and a refused snapshot is offered again as often."""
+"""The limit for each stage. On a low disk, compactions and snapshot offers recur every 10 s."""
 GROUPS = 8
 """The data is spread over this many lists and key prefixes, so that deletes are scattered."""
 
@@ -39,7 +39,7 @@ class DiskWorkload:
         self._world = world
         self._rng = rng = world.random("disk workload")
         self._list_part = rng.choice((0.0, 0.0, 0.3, 1.0))
-        """Lists are saved whole by every compaction; the keys of a map are not."""
+        """The fraction of data put in lists, which, unlike maps, each compaction saves whole."""
         self._value_bytes = rng.choice((2000, 4000))
         self._written = self._succeeded = self._refused = 0
         self._steps = self._cycles()
@@ -115,7 +115,7 @@ class DiskWorkload:
         return "bulk", "map", "set", (f"{group}/{self._written}", value)
 
     def _fill(self) -> Steps:
-        """Add data until it is refused for two seconds: trimming the log ends a first shortage."""
+        """Add data until it is rejected for two seconds. A log trim may end a shorter shortage."""
         refusals = 0
         while refusals < 5:
             yield [self._addition(), self._addition()]
@@ -138,7 +138,7 @@ class DiskWorkload:
             yield from self._insist(("bulk", "map", "delete_prefix", (f"{group}/",)))
 
     def _insist(self, command: Command) -> Steps:
-        """Repeat a delete until it succeeds. On a low disk it cannot create its resource."""
+        """Retry a delete while its resource exists. A low disk would reject creating it."""
         while not self._world.up or self._world.some_member().multiplexer.directory.named(
             command[0]
         ):

@@ -1,10 +1,10 @@
-"""Servers and disks that are mixed up: who must not be taken for a member, and who still is one.
+"""Operator mistakes and moves that test how members identify each other.
 
-stranger   it belongs to another cluster, which was started with the same configuration: for a
-           while the links of one member lead to it, and its own lead to the members
-blank      a member whose disk is lost starts as ever, on an empty one
-moved      a member goes to other addresses, with its disk, or to those of another one, which
-           comes to its own
+* A stranger belongs to another cluster with the same configuration. For a while, it takes over one
+  member's peer address and dials the others. It must be rejected.
+* A blank server is a member that restarts on an empty disk. It must be rejected too.
+* A moved server keeps its disk, but gets new addresses or swaps them with another member. It must
+  remain a member.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ HEARD_S = 1.0
 
 
 class Strangers:
-    """At most one is there at a time."""
+    """Moves members, and runs at most one stranger or blank server at a time, in `present`."""
 
     def __init__(self, world: Simulation, rng: Random) -> None:
         self.world = world
@@ -40,22 +40,22 @@ class Strangers:
         self._then: Callable[[], None] | None = None
         self._moves = 0
 
-    # -- of another cluster --------------------------------------------------------------------
+    # -- servers of another cluster ------------------------------------------------------------
 
     def come(self) -> None:
-        """Let one of another cluster be where a member should be, and speak to the others."""
+        """Start a stranger at a member's address for a while, unless one is already present."""
         if self.present is None:
             node_id = NodeId(self.rng.randint(1, self.world.options.nodes))
             self._start(node_id, "stranger", lambda member: _founded_elsewhere(self.world, member))
             self.world.scheduler.after(self.rng.uniform(0.1, 3.0), self.leave, self.present)
 
     def end(self) -> None:
-        """No stranger comes between any more. A blank server is sent away soon."""
+        """Remove a stranger at healing. A blank server stays until it is rejected or times out."""
         if self._then is None:
             self.leave(self.present)
 
     def leave(self, member: Member | None) -> None:
-        """Let it go, and its links lead to the member again."""
+        """Retire the stranger or blank server, and point the links back at the real member."""
         if member is None or member is not self.present:
             return
         self.present, self._left_at = None, self.world.scheduler.now
@@ -74,20 +74,20 @@ class Strangers:
 
     @property
     def may_be_heard(self) -> bool:
-        """Whether one is there, or left a moment ago: what it has said may be acted on now."""
+        """Whether members may still act on messages from a stranger or a blank server."""
         return self.present is not None or self.world.scheduler.now < self._left_at + HEARD_S
 
     def resumed(self, paused_at: float) -> None:
-        """A server goes on, and acts only now on what it was told while it stood still."""
+        """Extend `may_be_heard` if a resumed server may have queued a stranger's messages."""
         if paused_at < self._left_at + HEARD_S:
             self._left_at = self.world.scheduler.now
 
-    # -- of this one, without its disk ---------------------------------------------------------
+    # -- members that have lost their disk -----------------------------------------------------
 
     def come_back_blank(self, node_id: NodeId, then: Callable[[], None]) -> None:
-        """Start a member whose disk was lost on an empty one; `then`, once it was sent away.
+        """Start a member on an empty disk, and call `then` once it has been rejected.
 
-        It may not find the others, if these have moved.
+        It may never reach the others if they have moved, so it is also removed after `GIVE_UP_S`.
         """
         self._start(node_id, "blank", lambda member: _blank(self.world, member))
         self._then = then
@@ -116,9 +116,9 @@ class Strangers:
     # -- moved ---------------------------------------------------------------------------------
 
     def move(self, member: Member) -> None:
-        """Let a server start again elsewhere, once all know where the last one went.
+        """Restart a server at other addresses, if all running members know of all earlier moves.
 
-        Not before the cluster has begun: until then the lists of all members must be the same.
+        Nothing moves during bootstrapping, which needs identical member lists on all servers.
         """
         world = self.world
         up = world.up
@@ -137,7 +137,7 @@ class Strangers:
             member.move_to(f"moved-peer-{self._moves}:1", f"moved-node-{self._moves}:1")
 
     def _exchange(self, one: Member, other: Member) -> None:
-        """Let two disks change their machines."""
+        """Swap the addresses of two servers, as if their disks had been swapped."""
         self.world.trace.count("disks exchanged")
         places = [
             (member, where.peer_address, where.client_address)

@@ -1,7 +1,7 @@
-"""Access rules and quotas that change while clients work under them: see `checks/policy.py`.
+"""A workload under changing access rules and quotas. `checks/policy.py` checks it.
 
-In such a run the usual clients are operators, who may do everything and change the policy at
-random. Beside them work tenants, who try whatever they like.
+The usual clients act as operators, which have all rights and change the policy at random.
+Additional clients act as tenants, which attempt operations regardless of their rights.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from tests.search.sim.application import KEYS, Application, Claim
 
 OPERATOR = "client/operator"
 TENANTS = ("client/team-red", "client/team-red", "client/team-blue")
-"""The identity of each; two share theirs, and so their quotas."""
+"""The identity of each tenant. Two share an identity, and therefore its quotas."""
 ALL_TENANTS = "client/team-*"
 MAPS = ("shop", "shop/a", "shop/b", "shop2")
-"""A rule on "shop" covers all but the last."""
+"""The tenants' maps. A rule on "shop" covers all but "shop2"."""
 LOCK = "shop/lock"
 AMOUNTS = {
     "sessions": (2, 3),
@@ -26,7 +26,7 @@ AMOUNTS = {
     "rate": (2, 10),
 }
 TENANT_RATE = 5.0
-"""Steps a second of each."""
+"""Each tenant's steps per second."""
 
 
 class Operator(Application):
@@ -37,7 +37,7 @@ class Operator(Application):
         self._change("set_rules", OPERATOR, "", ["admin"], True)
         self._change("set_rules", ALL_TENANTS, "shop", ["write", "lock"], True)
         self._change("enforce_rules", True)
-        if self.rng.random() < 0.5:  # a tenant that starts again meets it, and few do
+        if self.rng.random() < 0.5:  # set early: only a tenant's rare restart hits this quota
             self._change("set_quota", TENANTS[0], {"sessions": 2})
         options = self.client.world.options
         self.repeat(options.policy_rate / options.clients, self._change_something)
@@ -59,7 +59,7 @@ class Operator(Application):
 
 
 class Tenant(Application):
-    """Reads, writes, watches and locks, whether it may or not."""
+    """Reads, writes, watches and locks, whether or not the policy allows it."""
 
     def start(self) -> None:
         make = self.client.core.targets.make
@@ -96,4 +96,4 @@ class Tenant(Application):
         return self.rng.choice(KEYS), value.encode()
 
     def _fenced_write(self, claim: Claim) -> None:
-        """Write nothing: `OneHolder` would take a denial for the verdict of the fence."""
+        """Write nothing, because `OneHolder` would mistake a denial for a rejected fence."""

@@ -1,7 +1,7 @@
-"""What happened, in order: hashed completely, the last part kept for people; and what was counted.
+"""The trace of a run, and its coverage counters.
 
-A record is a tuple of the true time and plain values. Frames are kept whole in the tail, so that a
-failure can show what they said.
+A record is a tuple of the true time and plain values. All records are hashed. The latest are also
+kept, with whole frames, for failure messages.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _IN_WORDS = {
     "members": "new members: voters {}, learners {}",
     "snapshot taken": "snapshot taken: up to entry {}",
 }
-"""Records whose fields do not speak for themselves."""
+"""Format strings for the records whose fields need labels."""
 
 SOMETIMES = (
     "elections",
@@ -187,7 +187,7 @@ SOMETIMES = (
     *(f"over the quota: {what}" for what in QUOTAS),
     *(f"commands ok: {kind}" for kind in TABLES),
 )
-"""What a long run must have seen at least once, each of it."""
+"""Coverage counters. A long campaign fails unless it hits each of them at least once."""
 WITH_LEASES = (
     "leases renewed",
     "leases expired",
@@ -201,22 +201,20 @@ WITH_LEASES = (
     "forged leases refused",
     "wall clock jumps",
 )
-"""The same for runs with leases."""
+"""Additional coverage counters for runs with leases."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
-"""Verdicts of the checks that have exemptions. Half the seeds of a long run must have each."""
+"""Count how often the checks with exemptions applied. Each must do so in half the cluster runs."""
 
 
 class Trace:
-    """The trace of one run."""
-
     def __init__(self, scheduler: Scheduler) -> None:
         self.counts: dict[str, int] = dict.fromkeys((*SOMETIMES, *WITH_LEASES, *APPLIED), 0)
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
         self._chunk: list[tuple[Any, ...]] = []
-        """What is not hashed yet."""
+        """The records that have not been hashed yet."""
         self.kept: deque[list[tuple[Any, ...]]] = deque(maxlen=1)
-        """The chunks before it, as far as they are kept."""
+        """Hashed chunks of records: only the latest, unless the run is being drawn."""
 
     @property
     def tail(self) -> list[tuple[Any, ...]]:
@@ -230,13 +228,12 @@ class Trace:
             self._flush()
 
     def frame(self, what: str, sender: str, receiver: str, data: bytes) -> None:
-        """Record bytes that go from one to another."""
+        """Record the bytes that `receiver` got from `sender`."""
         self._chunk.append((self._scheduler.now, what, sender, receiver, data))
         if len(self._chunk) >= _CHUNK:
             self._flush()
 
     def count(self, name: str, by: int = 1) -> None:
-        """Count something that happens sometimes."""
         self.counts[name] += by
 
     def digest(self) -> str:
@@ -246,7 +243,7 @@ class Trace:
         return whole.hexdigest()
 
     def last(self, lines: int) -> str:
-        """The last part, for people."""
+        """Format the last records for a failure message."""
         return "\n".join(map(_line, self.tail[-lines:]))
 
     def _flush(self) -> None:
@@ -266,14 +263,14 @@ def _line(record: tuple[Any, ...]) -> str:
 
 
 def in_words(what: str, fields: Sequence[object]) -> str:
-    """Say what has happened to somebody; `fields` are those of the record behind the name."""
+    """Format a record. `fields` are its values after the name of the server or client."""
     if what in _IN_WORDS:
         return _IN_WORDS[what].format(*fields)
     return f"{what}: {' '.join(map(str, fields))}".rstrip(": ")
 
 
 def show_frames(data: bytes) -> str:
-    """Frames, as short as they can be read."""
+    """Summarize encoded frames on one line."""
     try:
         frames = FrameReader(1 << 30).feed(data)
         return "; ".join(_show_frame(frame_type, body) for frame_type, _, body in frames)

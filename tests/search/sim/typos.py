@@ -25,7 +25,7 @@ def start_with_a_typo(member):
     """The start must be refused, or reach the state at which the member stopped."""
     stopped = member.multiplexer
     store = open_copy(member.disk.files, member.config.storage)
-    if store.applied.last_index != stopped.index:  # a fault of the disk came between
+    if store.applied.last_index != stopped.index:  # a disk fault interrupted the graceful stop
         return
     desk, events = Desk(store), []
     registry = Registry({**stopped.directory.types.machines, Fragile.type_name: Mistyped})

@@ -1,4 +1,4 @@
-"""Consensus and the replicated state as they are, watched by the checks."""
+"""Subclasses of `Raft` and `Multiplexer` that report to the checkers, and behave the same."""
 
 from __future__ import annotations
 
@@ -17,22 +17,19 @@ if TYPE_CHECKING:
 
 
 class WatchedRaft(Raft):
-    """Consensus, whose effects the checks see before they happen."""
+    """Reports Raft's inputs to the checkers, and its effects before they are performed."""
 
     member: Member
 
     def step(self, sender: NodeId, message: Message, now: float) -> None:
-        """Handle a message."""
         super().step(sender, message, now)
         self.member.checks.heard(self.member, message, now)
 
     def read_index(self, token: int, now: float) -> None:
-        """Ask up to where this server must have applied to serve a linearizable read."""
         super().read_index(token, now)
         self.member.checks.confirming(self.member, token)
 
     def ready(self) -> Ready:
-        """Take all effects since the last call."""
         ready = super().ready()
         if ready.is_news:
             self.member.checks.ready(self.member, ready)
@@ -41,12 +38,10 @@ class WatchedRaft(Raft):
     def install(
         self, index: int, term: int, log_time: int, configuration: Configuration, now: float
     ) -> None:
-        """Discard the log, and go on behind a snapshot."""
         super().install(index, term, log_time, configuration, now)
         self.member.checks.installing(self.member, index, term)
 
     def lease_valid(self, now: float) -> bool:
-        """Return whether a read of the applied state is linearizable right now."""
         valid = super().lease_valid(now)
         self.member.world.trace.count("leases valid", int(valid))
         return valid
@@ -58,7 +53,6 @@ class WatchedMultiplexer(Multiplexer):
     member: Member
 
     def apply(self, batch: Batch) -> Applied:
-        """Apply the next batch."""
         freeze = self.freezing
         pending = 0 if freeze is None else len(freeze._pending)
         applied = super().apply(batch)
@@ -68,13 +62,11 @@ class WatchedMultiplexer(Multiplexer):
         return applied
 
     def successor(self, source: SnapshotSource) -> Generator[int, None, WatchedMultiplexer]:
-        """Make another state, from a snapshot."""
         found = yield from super().successor(source)
         found.member = self.member
         return found
 
     def freeze(self) -> Freeze:
-        """Freeze the state as it is now."""
         self.member.world.trace.add("freeze", self.member.name, self.index)
         self.member.checks.frozen(self.member)
         return super().freeze()

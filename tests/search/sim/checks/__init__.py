@@ -1,11 +1,13 @@
-"""The checks: one small checker per property, asked after every event.
+"""The simulator's checkers, one for each property.
 
-A checker derives from `Checker` and overrides the moments that it needs; it keeps what it must
-remember itself. A failed check raises `Violation`, which names the checker and its rule.
+A checker derives from `Checker`, overrides the hooks that it needs, and keeps its own state.
+`Checker.fail` raises a `Violation` that names the checker and its rule.
 
-`Checks` hands each moment to the checkers that want it. It also finds out which moment is the FIRST
-application of an entry on any server: `step`. Since committed entries are the same everywhere
-(checked), the steps are the history of the cluster, and most rules are about them.
+`Checks` dispatches the hooks. It also builds a `Step` when a batch is first applied on any server.
+`StateMachineSafety` checks that all servers commit the same entries, so the steps form the
+cluster's single history, which most rules are about.
+
+`catalogue.py` lists the checkers. Read `ledger.py` first, and then `consensus.py`.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
     from tests.search.sim.simulation import Simulation
 
 NOT_COUNTED = frozenset({"sequence_gap", "overloaded", "session_expired", "result_expired"})
-"""Answers to commands that took no effect and used no sequence."""
+"""Error codes of commands that had no effect and did not consume a sequence number."""
 
 
 class Violation(AssertionError):
@@ -40,19 +42,19 @@ class Violation(AssertionError):
 
 @attrs.frozen
 class Done:
-    """One command that took its turn: counted, and answered with a value or an error."""
+    """An applied command, which consumed its sequence number and has a value or an error."""
 
     index: int
     session: int
     sequence: int
     operation: list[Any]
     value: Any
-    """Without the id that an answer by name brings along."""
+    """The result, without the resource ID that is added when a command names its resource."""
     error: str
-    """The code; empty where it succeeded."""
+    """The error code, or "" on success."""
     resource: int
     kind: str = ""
-    """The resource's type; empty where it is gone."""
+    """The resource's type, or "" if the resource is unknown or no longer exists."""
 
 
 @attrs.frozen
@@ -62,18 +64,18 @@ class Step:
     batch: Batch
     applied: Applied
     multiplexer: Multiplexer
-    """The state after it, on the server that was first."""
+    """The state after the batch, on the server that applied it first."""
     done: list[Done]
     events: dict[int, list[tuple[int, list[bytes]]]]
-    """Session -> what was published to it: (index, events)."""
+    """Session ID -> the (index, events) that this batch published to the session."""
 
     def is_followed(self, resource_id: int, *kinds: str) -> bool:
-        """Whether a resource is there, of one of these types, and gets no random commands."""
+        """Return whether a resource exists, has one of these types, and gets no random commands."""
         found = self.multiplexer.directory.resources.get(resource_id)
         return found is not None and found.type_name in kinds and not found.name.startswith(PREFIX)
 
     def ask(self, name: str, question: str, *, otherwise: Any) -> Any:
-        """Read a resource, if there is one of that name."""
+        """Run the query `question` on a resource, or return `otherwise` if it does not exist."""
         resource = self.multiplexer.directory.named(name)
         if resource is None:
             return otherwise
@@ -82,12 +84,12 @@ class Step:
 
 @attrs.define(eq=False, slots=False)
 class Checker:
-    """Base of all checkers. Every moment does nothing here."""
+    """The base of all checkers. Each hook's docstring says when the hook is called."""
 
     world: Simulation
 
     rule: ClassVar[str] = ""
-    """The property in one sentence, with its section or number."""
+    """The property in one sentence, with any section of the Raft dissertation or bug number."""
 
     def fail(self, text: str) -> NoReturn:
         """Report that the property does not hold."""
@@ -97,7 +99,7 @@ class Checker:
         """A server has recovered its log and will run."""
 
     def met(self, member: Member, other: Member) -> None:
-        """Two servers speak as members from now on."""
+        """Two servers have accepted each other as members in a handshake."""
 
     def died(self, member: Member) -> None:
         """A server has crashed or stopped."""
@@ -109,31 +111,31 @@ class Checker:
         """Consensus has been asked for a read index."""
 
     def ready(self, member: Member, ready: Ready) -> None:
-        """Consensus wants these effects; none of them has happened."""
+        """Raft has returned these effects, and none has been performed yet."""
 
     def turned(self, member: Member) -> None:
         """A server's turn is over."""
 
     def written(self, member: Member, write: Write) -> None:
-        """A write is in the files, not yet durable but for its hard state."""
+        """A write has reached the files. Its hard state is durable, but its batches may not be."""
 
     def synced(self, member: Member) -> None:
         """Everything written is durable."""
 
     def installing(self, member: Member, index: int, term: int) -> None:
-        """Consensus puts a snapshot that ends there in place of its log; the disk has not yet."""
+        """Raft has replaced its log with a snapshot up to `index`. The disk has not changed yet."""
 
     def went_over(self, member: Member) -> None:
-        """A server has gone over to a state that another server's snapshot brought."""
+        """A server has switched to the state from another server's snapshot."""
 
     def frozen(self, member: Member) -> None:
-        """A server freezes its state as it is now."""
+        """A server is about to freeze its current state for a snapshot."""
 
     def swept(self, member: Member) -> None:
         """A server has removed the files that it needs no more."""
 
     def committed(self, member: Member, index: int, entry: tuple[int, int]) -> None:
-        """More is committed than anybody knew before: up to `index`, says this server."""
+        """A server is the first to know that the log is committed up to `index`."""
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:
         """A server has applied a batch."""
@@ -151,7 +153,7 @@ class Checker:
         """A command has ended for its application."""
 
     def lost(self, client: SimClient, call: Call) -> None:
-        """A client crashed with this command under way: nobody learns what became of it."""
+        """A client has crashed with this command pending, so its outcome is unknown."""
 
     def event(self, client: SimClient, event: Event) -> None:
         """An event was delivered to an application."""
@@ -163,16 +165,16 @@ class Checker:
         """An application believes that it holds a lock or leads from now on."""
 
     def given_up(self, client: SimClient, target: Target) -> None:
-        """It does not any more."""
+        """An application no longer believes that it holds the lock or leads."""
 
     def left(self, client: SimClient, reason: str) -> None:
-        """A client gives its connection up."""
+        """A client is closing a connection."""
 
     def settled(self, member: Member) -> None:
-        """The cluster has come to rest, and this server's compactions and transfers, too."""
+        """The healed cluster has caught up, and this server has no compaction or transfer left."""
 
     def rested(self, member: Member) -> None:
-        """The cluster has come to rest, and this server has compacted all that there is."""
+        """After `settled`, this server has compacted its whole log. Needs `options.compacts`."""
 
     def finished(self) -> None:
         """The run has ended."""
@@ -186,15 +188,15 @@ _MOMENTS = [
 
 
 class Checks:
-    """Hands every moment to the checkers that want it."""
+    """Dispatches each hook to the checkers that override it."""
 
     def __init__(self, world: Simulation, kinds: list[type[Checker]]) -> None:
         self.world = world
         self.checkers = [kind(world) for kind in kinds]
         self.step_index = 0
-        """Everything up to here has been applied on some server."""
+        """The highest index that any server has applied."""
         self.sequences: dict[int, int] = {}
-        """Session -> the last sequence that was counted."""
+        """Session ID -> the sequence number of its last applied command."""
         self._wanted: dict[str, list[Callable[..., None]]] = {
             name: [
                 getattr(checker, name)
@@ -222,25 +224,22 @@ class Checks:
 
         def __getattr__(self, name: str) -> Callable[..., None]: ...
 
-    # The most frequent moments are written out: a call with `*args` costs twice as much.
+    # The most frequent hooks have explicit methods, because a call with `*args` costs twice as
+    # much.
 
     def turned(self, member: Member) -> None:
-        """A server's turn is over."""
         for tell in self._wanted["turned"]:
             tell(member)
 
     def heard(self, member: Member, message: Message, now: float) -> None:
-        """Consensus has handled a message."""
         for tell in self._wanted["heard"]:
             tell(member, message, now)
 
     def ready(self, member: Member, ready: Ready) -> None:
-        """Consensus wants these effects."""
         for tell in self._wanted["ready"]:
             tell(member, ready)
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:
-        """A server has applied a batch."""
         for tell in self._wanted["applied"]:
             tell(member, batch, applied)
         if batch.last_index > self.step_index:

@@ -1,4 +1,4 @@
-"""What holds across primitives. Each is looked for in the dumbest way, in the state itself."""
+"""Checks of deadlock detection, lock choices and transactions, by brute force on the state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Claim = Sequence[int]
 
 
 def holder(state: Multiplexer, resource_id: int) -> Any:
-    """Who holds a lock."""
+    """Return the claim that holds a lock, or None."""
     resource = state.directory.resources.get(resource_id)
     return None if resource is None else resource.machine._grants.holder  # type: ignore[attr-defined]
 
@@ -26,18 +26,18 @@ def holder(state: Multiplexer, resource_id: int) -> Any:
 def reaches(
     state: Multiplexer, session: int, waits: Iterable[Claim], holds: Iterable[Claim]
 ) -> bool:
-    """Whether who waits for these locks waits for himself in the end, as he holds those."""
+    """Return whether a task that waits for `waits` transitively waits for one of its `holds`."""
     wanted = {(session, *one) for one in holds}
     seen: set[tuple[int, ...]] = set()
     tasks = [BlockedTask.of(session, 0, [*waits], [])]
-    for task in tasks:  # which grows meanwhile
+    for task in tasks:  # breadth-first search: the loop extends `tasks`
         for resource_id, request in task.waits:
             found = holder(state, resource_id)
             if found is None or (found.session, found.request) == (task.session, request):
                 continue
             machine: Any = state.directory.resources[resource_id].machine
             if not machine.has_claim(task.session, request):
-                continue  # it has given up, and says so in a later frame
+                continue  # the claim has ended, and `unblocked` follows in a later frame
             claim = found.session, resource_id, found.request
             if claim in wanted:
                 return True
@@ -58,7 +58,8 @@ class NoCircles(Checker):
             for task in session.blocked.values():
                 if reaches(step.multiplexer, session.id, task.waits, task.holds):
                     self.fail(f"{task} waits for itself")
-        if step.done and step.done[-1].index == step.batch.last_index:  # the state is as it was
+        # A rejection can be checked only if no later entry of the batch has changed the state.
+        if step.done and step.done[-1].index == step.batch.last_index:
             last = step.done[-1]
             if last.error == "deadlock":
                 _, waits, holds = last.operation[2]
@@ -70,7 +71,7 @@ class NoCircles(Checker):
 class OneOfSeveral(Checker):
     rule = "of several requests of one choice one is granted"
     over: set[tuple[int, int]] = attrs.field(factory=set)
-    """Choices that are to be forgotten. A client whose withdrawal was refused says so too early."""
+    """Exempt choices, which clients have ended. After a rejected withdrawal, that is too early."""
 
     def step(self, step: Step) -> None:
         for done in step.done:

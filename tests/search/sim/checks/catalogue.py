@@ -1,4 +1,4 @@
-"""All checkers, in the order in which they are asked. The ledger comes first."""
+"""All cluster checkers, in calling order. `Ledger` is first, because the others read it."""
 
 from __future__ import annotations
 
@@ -127,6 +127,6 @@ CAUSES: list[type[Checker]] = [
     TornTailsAreGone,
     ExpiredByAnEntry,
 ]
-"""These fail where a rule is broken, before harm has come of it. A run can leave them out, to show
-that the others see the harm.
+"""Checkers that detect a broken rule before it does visible harm. A run can omit them, to show that
+`CHECKERS` detect the harm itself.
 """

@@ -1,4 +1,4 @@
-"""The snapshot and the log behind it: what they speak for, and how much disk they take."""
+"""Checks that the snapshot and the log leave no gap, and that disk use stays bounded."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class OnlyWhatIsListed(Checker):
         left = member.disk.files.list(incoming_snapshot.SUBDIR)
         options = self.world.options
         had_room = not (options.full_disk_rate or options.disk_failure_rate)
-        if left and had_room:  # else the next transfer, or the next start, removes it
+        if left and had_room:  # after a disk fault, the next transfer or start removes the files
             self.fail(f"server {member.name} receives nothing, and has {left}")
 
     def _compare(
@@ -122,7 +122,7 @@ class DiskBounded(Checker):
         self._check_snapshot(member)
 
     def _check_log(self, member: Member) -> None:
-        """What is to be kept, or is not compacted yet; in whole segments."""
+        """Check that the log holds only retained or uncompacted entries, in whole segments."""
         config, store = member.config.storage, member.disk.store
         segments = store._log.segments
         largest = max(config.segment_bytes, *(one.end for one in segments))
@@ -137,9 +137,9 @@ class DiskBounded(Checker):
             )
 
     def _check_snapshot(self, member: Member) -> None:
-        """No file has more dead weight than it may, and small ones are merged.
+        """Check that no file has too much superseded data, and that small files are merged.
 
-        A snapshot that was received is as those left it who made it.
+        A received snapshot was built with another server's settings, so the loosest settings apply.
         """
         store, makers = member.disk.store, [member]
         if member.name in self.world.ledger.installs:

@@ -1,4 +1,4 @@
-"""What consensus promises: figure 3.2 of the dissertation, and its rules of commitment."""
+"""Raft's safety properties (figure 3.2 of the dissertation), and its commit rules."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class OneChangeAtATime(Checker):
         index = raft.configuration.index
         if raft.role is not Role.LEADER or index <= raft.commit_index:
             return
-        if raft.log.term_at(index) == raft.term:  # else an earlier leader has made it
+        if raft.log.term_at(index) == raft.term:  # skip a change made by an earlier leader
             before = member.raft.configuration_at(index - 1).index
             if before > raft.commit_index or raft.log.term_at(raft.commit_index) != raft.term:
                 self.fail(
@@ -106,7 +106,7 @@ class LogMatching(Checker):
         book = self.world.ledger.logs[member.name]
         for write in ready.writes:
             for batch in write.batches:
-                if batch.last_index in book.entries:  # not cut again in this very turn
+                if batch.last_index in book.entries:  # unless truncated in the same turn
                     self._match(member, batch)
 
     def _match(self, member: Member, batch: Batch) -> None:
@@ -143,7 +143,7 @@ class StateMachineSafety(Checker):
             self._extend(member, book, commit_index)
 
     def _extend(self, member: Member, book: Book, commit_index: int) -> None:
-        """More is committed than anybody knew: it must be on the disks of a majority."""
+        """Record newly committed batches, and call the `committed` hook."""
         fresh = [end for end in _ends_after(book, self.index) if end <= commit_index]
         self.entries.update((end, book.entries[end]) for end in fresh)
         count = self.world.trace.count
@@ -154,7 +154,7 @@ class StateMachineSafety(Checker):
 
 
 def _ends_after(book: Book, index: int) -> list[int]:
-    """Boundaries above an index. Few: a commit advances by little."""
+    """Return the batch boundaries above `index`. They are few, so search from the end."""
     found: list[int] = []
     for end in reversed(book.ends):
         if end <= index:
@@ -226,5 +226,5 @@ class Monotone(Checker):
         self.applied_index[key] = applied
 
     def died(self, member: Member) -> None:
-        # What was not durable was never spoken of: see PersistBeforeSpeaking.
+        # A crash may lose an unsynced term, which no message revealed (`PersistBeforeSpeaking`).
         self.terms[member.name] = self.world.ledger.disks[member.name].term

@@ -1,4 +1,4 @@
-"""What must be on disk before anybody hears of it (§3.8)."""
+"""Checks that state is durable before a message reveals it (Raft dissertation, §3.8)."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class AcknowledgedIsTheLeaders(Checker):
                 continue
             leader, logs = self.world.leader(), self.world.ledger.logs
             if leader is None or (leader.node_id, leader.raft.term) != (node_id, message.term):
-                continue  # its log may have changed since it led
+                continue  # a former leader's log may have changed since
             own, theirs, index = logs[member.name], logs[leader.name], message.match_index
             found, wanted = own.entries.get(index), theirs.entries.get(index)
             if index > max(own.start, theirs.start) and found != wanted:
@@ -96,7 +96,7 @@ class BelievedIsDurable(Checker):
     def ready(self, member: Member, ready: Ready) -> None:
         index = member.raft.state.effects.durable_index
         if index <= ready.commit_index:
-            return  # that is the same before and after an install
+            return  # committed entries are the same before and after a snapshot install
         ledger = self.world.ledger
         disk, entry = ledger.disks[member.name], ledger.logs[member.name].entries.get(index)
         if index > disk.durable_index or entry is None or entry != disk.book.entries.get(index):
@@ -125,7 +125,9 @@ class CommittedIsDurable(Checker):
     before: dict[str, Configuration] = attrs.field(factory=dict)
     """Each server's configuration at the end of its last turn."""
     passing: dict[str, list[ConfigurationChanged]] = attrs.field(factory=dict)
-    """Those of this turn: a leader may append one, commit under it, and have it cut off."""
+    """Each server's configuration changes in this turn. Within one turn, a leader may append a
+    configuration, commit under it, and have it truncated.
+    """
 
     def ready(self, member: Member, ready: Ready) -> None:
         changes = [one for one in ready.trace if type(one) is ConfigurationChanged]

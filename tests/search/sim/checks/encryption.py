@@ -1,4 +1,4 @@
-"""Encryption at rest. That no nonce repeats is watched at the cipher itself: see `simulate`."""
+"""Checks key rotation. `Simulation.judge` separately checks that no nonce repeats."""
 
 from __future__ import annotations
 

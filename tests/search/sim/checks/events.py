@@ -1,4 +1,4 @@
-"""Events: each exactly once, in log order, and in the right place among the answers."""
+"""Checks that each event is delivered once, in log order, and in order with command results."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ class EventsOnceInOrder(Checker):
     published: dict[int, list[Published]] = attrs.field(factory=dict)
     """Session -> everything that was published to it."""
     delivered: dict[int, int] = attrs.field(factory=dict)
-    """Session -> how many of them have been delivered."""
+    """Session -> the position in `published` after its last delivered event."""
     cut_index: dict[int, int] = attrs.field(factory=dict)
-    """Session -> below this index, whatever may be dropped may have been (see
-    core/state/sessions/events.py).
+    """Session -> the index of its last resync. Earlier events that are not in `KEPT` may have been
+    dropped (see core/state/sessions/events.py).
     """
     answered_index: dict[int, int] = attrs.field(factory=dict)
-    """Session -> the highest index of an answer to a command of it."""
+    """Session -> the highest log index of a command result that it has received."""
 
     ended: set[int] = attrs.field(factory=set)
     """Sessions that have ended: they are still given their answers, but no more events."""
     droppable: dict[int, set[int]] = attrs.field(factory=dict)
-    """Session -> positions of events whose resource was deleted since. Where the session overflows
-    they are dropped without a resync: there is nothing to look at anew, and the watch ends.
-    The same where it breaks in the entry of the resync, which is taken back then.
-    Also those of a resource whose resync waits for a batch with room.
+    """Session -> positions of events that an overflow may have dropped without a visible resync.
+
+    This happens if the resource was deleted, which ends the watch; if it broke in the entry of the
+    resync, which is then rolled back; or if the resync waits for a batch with spare capacity.
     """
     overheard: dict[int, dict[int, int]] = attrs.field(factory=dict)
     """Session -> position -> resource, of a lease's events about resources that the session has not
@@ -97,7 +97,7 @@ class EventsOnceInOrder(Checker):
     def _next(
         self, session: int, stream: list[Published], got: Published | None = None, of: int = 0
     ) -> int:
-        """The position of the next event to be delivered, if not past one that is `got`."""
+        """Return the position of the next event that matches `got` or may not be skipped."""
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         overheard = self.overheard.get(session, {})
         # A target has no ID, so `of` is 0, if its session has ended in the same turn.
@@ -116,7 +116,7 @@ class EventsOnceInOrder(Checker):
             self.answered_index[session] = max(self.answered_index.get(session, 0), call.index)
 
     def client_turned(self, client: SimClient) -> None:
-        """Answers of index i come behind all events below i, and before all above."""
+        """Check that a result arrives after events of lower index, and before higher ones."""
         session = client.core.session.id
         stream = self.published.get(session)
         if stream is None:
@@ -141,6 +141,6 @@ class EventsOnceInOrder(Checker):
 
 
 def _lacks_a_resync(step: Step) -> bool:
-    """Whether a batch has made more resyncs than its sessions are left with."""
+    """Return whether a batch counted more resyncs than remain in its sessions' events."""
     left = (one for batches in step.events.values() for _, events in batches for one in events)
     return step.applied.resyncs > sum(unpack(one)[1] == "resync" for one in left)

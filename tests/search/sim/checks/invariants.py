@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from tests.search.sim.member import Member
 
 EACH = 241
-"""Turns between two looks: a look costs as much as some fifty turns."""
+"""Turns between two checks. One check costs about as much as fifty turns."""
 
 
 @attrs.define(eq=False, slots=False)

@@ -1,4 +1,4 @@
-"""Leases: never early, not much late, and of no use without their secret.
+"""Checks that leases never expire early or very late, and cannot be used without their secret.
 
 These are the leases that own grants. A leader's lease for reads is in `reads.py` and `promises.py`.
 """
@@ -25,27 +25,27 @@ if TYPE_CHECKING:
 ROUNDING_MS = 1
 """Log time is in whole milliseconds."""
 GAP_MAX_MS = 1000
-"""While there are leases, a leader lets no more log time pass without an entry."""
+"""While leases exist, a leader owes a new entry after this much log time without one."""
 PROPOSED_S = 1.5
-"""It proposes that entry within this time: it proposes nothing while it hands over."""
+"""The time allowed for proposing an owed entry. A leadership transfer delays all proposals."""
 LEAVING_MAX = 200
-"""Batches that low bounds may need to remove the leases that are due."""
+"""The number of batches for which an expired lease may remain, in runs with low bounds."""
 
 
 @attrs.define(eq=False, slots=False)
 class LeasesLast(Checker):
-    """Judges in true time, and only by what clients were told.
+    """Compares the remaining times reported to clients with each lease's end, in true time.
 
-    A promise is taken to run on the fastest clock that any server may have. A holder's deadline is
-    earlier than that by the rest of its `drift_margin`.
+    A remaining time is assumed to elapse on the fastest clock that any server may have. A real
+    holder's deadline is earlier still, by the rest of its `drift_margin`.
     """
 
     rule = "a lease lasts, and nobody else gets its grants, for as long as any client was promised"
     promised: dict[int, float] = attrs.field(factory=dict)
     lost: dict[int, tuple[float, str]] = attrs.field(factory=dict)
-    """Lease -> when it first lost something that no client had given up, and what."""
+    """Lease -> the time and description of its first expiry or involuntary loss of a grant."""
     grants: dict[str, list[tuple[Attempt, float]]] = attrs.field(factory=dict)
-    """Resource -> the calls that were granted, and when each was told."""
+    """Resource -> the attempts that were granted, and when each learned of its grant."""
     released_at: dict[tuple[str, int], float] = attrs.field(factory=dict)
 
     def answered(self, client: SimClient, call: Call) -> None:
@@ -112,9 +112,9 @@ class LeasesEnd(Checker):
     )
     ttls: dict[int, int] = attrs.field(factory=dict)
     due: dict[int, int] = attrs.field(factory=dict)
-    """Lease -> log time, until it is gone."""
+    """Lease -> the log time at which it expires. An entry is removed when its lease is gone."""
     overdue_for: dict[int, int] = attrs.field(factory=dict)
-    """Lease -> batches."""
+    """Lease -> the number of batches that it has survived since it was due to expire."""
     keys: set[int] = attrs.field(factory=set)
     """The leases that have written their key."""
     idle_since: dict[str, tuple[int, float]] = attrs.field(factory=dict)
@@ -184,7 +184,9 @@ class AbsentWaitersLeave(Checker):
         "promised to confirm; no other claim ends with a session"
     )
     askers: dict[tuple[int, int, int], set[int] | None] = attrs.field(factory=dict)
-    """(Resource, lease, order) -> the sessions that keep it alive, or None if it needs none."""
+    """(resource, lease, claim order) -> the sessions that keep the claim alive, or None if the
+    claim no longer depends on a session.
+    """
 
     def step(self, step: Step) -> None:
         if not self.world.options.lease_rate:
@@ -203,7 +205,7 @@ class AbsentWaitersLeave(Checker):
                     self.fail(f"claim {order} of lease {lease} outlives sessions {askers}")
                 continue
             del self.askers[key]
-            # A command in the same batch may have replaced it with the claim that was dropped.
+            # If this batch used the lease, the dropped claim may be a newer one than `key`.
             if lease not in used and _was_dropped(step, resource, lease):
                 self.world.trace.count("absent waiters dropped")
                 if not is_absent:
@@ -216,7 +218,7 @@ class AbsentWaitersLeave(Checker):
         resource = args[0] if name == "confirm_grant" else done.resource
         claim = _claim(state, resource, scope.lease)
         if claim is None or claim.order > done.index:
-            return  # it has ended in the same batch
+            return  # the claim ended later in the same batch
         key = resource, scope.lease, claim.order
         token = done.value[1] if name == "campaign" else done.value
         if name == "confirm_grant" or token or scope.attempt < PROMISING_ATTEMPT:

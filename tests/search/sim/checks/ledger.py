@@ -1,9 +1,10 @@
-"""What every member's log and disk hold, and what is committed: the books that checkers share.
+"""A model of every member's log and disk, which the other checkers share.
 
-A log is known by its boundaries: the last index of each batch, its term, and a CHAIN, a checksum of
-the batch and of the chain before it. Equal chains at an index mean equal logs up to there.
+A log is modelled by its boundaries, the last index of each batch. A boundary has a term and a
+chain, which is a checksum of the batch and the previous chain. Logs with equal chains at an index
+are equal up to that index.
 
-The ledger stands first among the checkers, so that all others find it up to date.
+`Ledger` is called before the other checkers, so that they find it up to date.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Book:
-    """One log: boundary -> (term, chain). It goes on knowing what is trimmed in this life."""
+    """A model of one log: boundary -> (term, chain). Trimmed batches stay until a restart."""
 
     __slots__ = ("ends", "entries", "start")
 
@@ -35,18 +36,17 @@ class Book:
             self.append(batch)
 
     def restart(self, start: int, entry: tuple[int, int]) -> None:
-        """Forget everything: the log starts behind a boundary."""
+        """Empty the log, so that it starts after index `start`, whose (term, chain) is `entry`."""
         self.start = start
         self.ends: list[int] = []
         self.entries: dict[int, tuple[int, int]] = {start: entry}
 
     @property
     def last_index(self) -> int:
-        """The end of the log."""
         return self.ends[-1] if self.ends else self.start
 
     def append(self, batch: Batch) -> int:
-        """Add a batch; return the chain there."""
+        """Add a batch, and return the chain checksum at its last index."""
         _, before = self.entries[self.last_index]
         # The header holds a checksum of all the rest.
         chain = zlib.crc32(batch.data[: BATCH_HEADER.size], before)
@@ -55,7 +55,7 @@ class Book:
         return chain
 
     def take(self, write: Write, committed: dict[int, tuple[int, int]]) -> None:
-        """Do what a write says."""
+        """Apply a write's snapshot install, truncation and batches, in that order."""
         if write.install is not None:
             self.restart(write.install.index, committed[write.install.index])
         if write.truncate_after is not None:
@@ -64,14 +64,14 @@ class Book:
             self.append(batch)
 
     def cut(self, index: int) -> None:
-        """End the log at an index."""
+        """Remove the batches that end after `index`."""
         ends = self.ends
         while ends and ends[-1] > index:
             del self.entries[ends.pop()]
 
 
 class Disk:
-    """What a member's disk holds: what was written, and how much of that survives."""
+    """A model of a member's disk: the written log, its durable prefix, and the hard state."""
 
     __slots__ = ("book", "durable_index", "term", "voted_for")
 
@@ -84,7 +84,7 @@ class Disk:
 
 @attrs.define(eq=False, slots=False)
 class Ledger(Checker):
-    """Keeps the books. It checks nothing but that a disk keeps what was durable."""
+    """Updates the models, and checks each recovery and snapshot install against them."""
 
     rule = (
         "what was synced is still there after a crash; what is there was written; only what is "
@@ -94,11 +94,11 @@ class Ledger(Checker):
     logs: dict[str, Book] = attrs.field(factory=dict)
     disks: dict[str, Disk] = attrs.field(factory=dict)
     installs: dict[str, int] = attrs.field(factory=dict)
-    """Where the last snapshot ends that a server's consensus wanted to be installed."""
+    """Server -> the index of the last snapshot that Raft asked it to install."""
     cuts: dict[str, int] = attrs.field(factory=dict)
-    """Where the log is to be cut, by a write that is not done as far as is known."""
+    """Server -> the index of a requested truncation that is not known to have been written."""
     campaigns: dict[str, bool] = attrs.field(factory=dict)
-    """Who campaigned last because the old leader asked for it."""
+    """Server -> whether its last campaign was part of a leadership transfer."""
 
     def booted(self, member: Member, batches: list[Batch]) -> None:
         if member.life == 1:
@@ -109,12 +109,12 @@ class Ledger(Checker):
         if disk.book.entries.get(start) != entry:
             if start != self.installs.get(member.name):
                 self.fail(f"the log of server {member.name} starts behind {start}: it had none")
-            disk.book.restart(start, entry)  # it crashed when that had just been done
+            disk.book.restart(start, entry)  # the server crashed just after the install
             disk.durable_index = start
         book, index = Book(batches, start, entry), disk.durable_index
         cut, last = self.cuts.pop(member.name, None), book.last_index
         if cut is not None and cut <= last:
-            # It may have crashed in the write that cuts the log and goes on with other entries.
+            # The server may have crashed during a write that truncates and then appends.
             wanted = self.logs[member.name]
             if wanted.entries.get(last) == book.entries[last]:
                 disk.book, index = wanted, min(index, cut)

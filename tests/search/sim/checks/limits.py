@@ -1,4 +1,4 @@
-"""Every queue and window stays under its limit; the replica's own invariants hold."""
+"""Checks that every queue and window stays within its limit, and that byte totals are right."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.search.sim.member import Member
 
 FRAME_SLACK = 1 << 16
-"""The last thing that is taken may be as large as one frame of ours."""
+"""A queue may exceed its limit by the last item that it accepted, which is at most one frame."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -23,7 +23,7 @@ class EverythingBounded(Checker):
     rule = "every queue, window and table stays under its limit"
 
     def turned(self, member: Member) -> None:
-        # After every turn, so the comparisons stand here: a call for each is most of the cost.
+        # This runs after every turn. The comparisons are inline, as calls would dominate the cost.
         replica, limits, options = member.replica, member.config.limits, self.world.options
         read_bytes, unsent_max = 0, options.full_bytes + 2 * options.frame_bytes + FRAME_SLACK
         for one in replica.table.connections:
@@ -68,7 +68,7 @@ class EverythingBounded(Checker):
         self._at_most("in flight", len(pipeline.in_flight), pipeline.window)
 
     def finished(self) -> None:
-        """Operators can ask every server how it stands."""
+        """Check that every running server can produce its status report."""
         for member in self.world.members.values():
             if member.is_up:
                 member.replica.report.status(member.local_now())

@@ -39,7 +39,7 @@ def replay(state: Multiplexer, resource_id: int, since: int) -> list[Change] | N
 
 @attrs.define(eq=False, slots=False)
 class ReplaysAreWhole(Checker):
-    """`OneDigest` extends the result to the other servers, and to restored ones."""
+    """Checks the first server to apply each batch. `OneDigest` shows that the others match."""
 
     rule = "a replay has every change since its revision, and is refused only beyond the retention"
     before: _Before | None = None

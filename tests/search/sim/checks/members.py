@@ -1,4 +1,4 @@
-"""Who is taken for a member."""
+"""Checks that only members of this cluster pass the handshake."""
 
 from __future__ import annotations
 

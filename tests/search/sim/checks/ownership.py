@@ -1,4 +1,4 @@
-"""Locks and elections: one holder, rising tokens, nothing owned by the dead, fences that hold."""
+"""Checks of locks and elections: mutual exclusion, tokens, fences, and release at session end."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ if TYPE_CHECKING:
 
 EXCLUSIVE = "lock", "election"
 LEAVING_MAX = 200
-"""Batches: with low bounds each tells only one resource, however many sessions have ended."""
+"""Batches allowed for cleaning up after a session. With low bounds, each handles one resource."""
 FENCES, ENDS, GRANTS = 0, 1, 2
-"""What happens in one entry, in this order."""
+"""Kinds of change, in the order in which `OneHolder` processes them within one entry."""
 
 
 @attrs.define
 class Holding:
-    """Who holds a resource, as answers and events tell it."""
+    """The holder of a lock or an election, as derived from command results and events."""
 
     session: int = 0
     request: int = 0
     token: int = 0
     last_token: int = 0
     is_leaving: bool = False
-    """Its session has ended, and the machine may hear so in a later batch: as long as nobody else
-    has the grant, it may still be there.
+    """Whether the holder's session has ended, but the machine may be notified only in a later
+    batch. The grant may then still exist, until the resource is granted again.
     """
 
 
@@ -46,7 +46,7 @@ class OneHolder(Checker):
     rule = "invariant 6: at any index at most one session holds; tokens strictly increase"
     holdings: dict[int, Holding] = attrs.field(factory=dict)
     waiting: dict[tuple[int, int], int] = attrs.field(factory=dict)
-    """(session, resource) -> claims that wait; only for the counters."""
+    """(session, resource) -> the number of waiting claims. Used only for coverage counters."""
     ended: set[tuple[int, int, int, int]] = attrs.field(factory=set)
     """(index, resource, session, request) of claims that a command ended."""
 
@@ -72,7 +72,7 @@ class OneHolder(Checker):
                     resource, kind, payload = unpack(event)
                     if step.is_followed(resource, *EXCLUSIVE):
                         changes += self._by_event(index, session, resource, kind, payload)
-        # Two grants of one entry come in the order of their tokens, which stand last.
+        # Sort two grants of one entry by their tokens, which are the last field.
         changes.sort(key=lambda one: (*one[:3], one[3][::-1]))
         for index, what, resource, fields in changes:
             self._change(index, what, resource, fields, step.multiplexer)
@@ -154,11 +154,11 @@ class OneHolder(Checker):
         holding.session, holding.request, holding.is_leaving = session, request, False
         holding.token = holding.last_token = token
         if (index, resource, session, request) in self.ended:
-            # A deadline granted it before the entry, and the entry was its withdrawal.
+            # A deadline granted the claim just before this entry's command withdrew it.
             holding.session = 0
 
     def _compare(self, multiplexer: Multiplexer, ended: set[int]) -> None:
-        """The machine itself must be of the same opinion."""
+        """Check that each machine's holder matches the one derived from results and events."""
         resources = multiplexer.directory.resources
         for resource_id, holding in self.holdings.items():
             resource = resources.get(resource_id)
@@ -196,9 +196,9 @@ class NothingOwnedByTheDead(Checker):
         "still count on it. With low bounds, within LEAVING_MAX batches"
     )
     ended_early_at: dict[int, int] = attrs.field(factory=dict)
-    """Session -> log time."""
+    """Session -> the log time at which it was ended for a revoked right or for unread data."""
     leaving_for: Counter[int] = attrs.field(factory=Counter)
-    """Session -> for how many batches its machines have been hearing of its end."""
+    """Ended session -> the number of batches that its cleanup has taken so far."""
 
     def step(self, step: Step) -> None:
         for one in step.applied.ended:
@@ -238,7 +238,7 @@ class BelieversExclude(Checker):
 
     def granted(self, client: SimClient, target: Target, token: int) -> None:
         if not client.core.session.owns or client.is_expired():
-            return  # told of it together with the end of its session
+            return  # the grant arrived when the session was already lost
         believers = self.believers.setdefault(target.name, {})
         for name, (other, other_token) in list(believers.items()):
             if not other.is_alive or other.is_expired():

@@ -1,4 +1,4 @@
-"""Access rules and quotas, held against plain models that follow the operators' commands."""
+"""Checks access rules and quotas against simple models built from the operators' commands."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ class Rules:
     index: int = 0
     is_on: bool = False
     said: dict[tuple[str, str, str], bool | None] = attrs.field(factory=dict)
-    """(who, name, action) -> allowed, denied, or neither."""
+    """(identity, resource name, action) -> True if allowed, False if denied, None if unset."""
 
     def allow(self, identity: str, action: str, name: str) -> bool:
-        """Who may write or lock may read and create; who must not read must not do either."""
+        """Rights to write or lock imply "read" and "create". Denying "read" denies everything."""
         said = {
             (what, allows)
             for (who, above, what), allows in self.said.items()
@@ -111,7 +111,7 @@ class KeptWhileCountedOn(Checker):
         "what a revoked session held passes on only when a client that is cut off has given it up"
     )
     counted_on: dict[int, float] = attrs.field(factory=dict)
-    """Revoked session -> the true time up to which its client would count on it, if not told."""
+    """Revoked session -> its client's local deadline, in true time."""
 
     def step(self, step: Step) -> None:
         if not self.world.options.policy_rate or self.world.options.clock_spread:
@@ -131,11 +131,11 @@ class KeptWhileCountedOn(Checker):
 class QuotasHold(Checker):
     rule = "who has reached a quota gets no more, and nobody is refused for a quota of another's"
     quotas: dict[tuple[str, str], int] = attrs.field(factory=dict)
-    """(who, what) -> the limit; -1 where it was taken away."""
+    """(identity, kind of quota) -> the limit, or -1 if the quota was removed."""
     used: Counter[tuple[str, str]] = attrs.field(factory=Counter)
-    """(identity, what) -> how many, before the step."""
+    """(identity, kind of quota) -> the usage before the current batch."""
     sizes: dict[int, int] = attrs.field(factory=dict)
-    """Resource -> its bytes, as long as no command of the step has changed them."""
+    """Map's resource ID -> its bytes before the batch. Removed once a command changes the map."""
 
     def step(self, step: Step) -> None:
         if not self.world.options.policy_rate:
@@ -159,7 +159,7 @@ class QuotasHold(Checker):
         self.used = used
 
     def _check_bytes(self, state: Multiplexer, done: Done) -> None:
-        """Whatever else counts for a writer, the resource that it writes to does."""
+        """Check a write against the map's size, which is a lower bound on the writer's usage."""
         size_bytes, session = self.sizes.pop(done.resource, 0), state.sessions.get(done.session)
         is_full = session is not None and size_bytes >= self._limit(session.identity, "bytes")
         if is_full and done.operation[1] == "set":

@@ -1,7 +1,7 @@
-"""What votes, leases and reads rest on: who has heard which leader, and when.
+"""Checks the preconditions of votes, leader leases and reads, from when servers heard a leader.
 
-Where one of these rules is broken, a stale read or a lost entry takes a rare schedule on top.
-Checked here, it shows in the first run that breaks the rule.
+Breaking one of these rules causes a stale read or a lost entry only under a rare schedule. Checking
+the rules directly exposes the bug in the first run that breaks one.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class VotesAreEarned(Checker):
         "election timeout of hearing a leader, restart or not, unless that leader asks for it"
     )
     led: dict[Member, tuple[int, float]] = attrs.field(factory=dict)
-    """The term of the last append that each has taken, and when, by its own clock."""
+    """Member -> the term of the last `Append` that it handled, and the time on its own clock."""
     leaders: dict[int, NodeId | None] = attrs.field(factory=dict)
     """The leader of each term."""
 
@@ -43,14 +43,15 @@ class VotesAreEarned(Checker):
             self.leaders[message.term] = state.leader
         elif type(message) is VoteRequest:
             answer = state.effects.trace[-1]
-            if isinstance(answer, RoleChanged) and message.pre:  # it has given way to the sender
+            # The member may have ended its own campaign in favour of the sender, after it replied.
+            if isinstance(answer, RoleChanged) and message.pre:
                 answer = state.effects.trace[-2]
             assert isinstance(answer, VoteAnswered), f"{message} is answered by {answer}"
             if answer.granted:
                 self._check(member, answer.candidate, message, now)
 
     def booted(self, member: Member, batches: list[Batch]) -> None:
-        # Nobody counts on it if it never answered, as the term was not durable, or if it is alone.
+        # No lease depends on a sole member, or on one that crashed before it synced the term.
         term, _ = self.led.get(member, (0, 0.0))
         if member.raft.term < term or member.raft.configuration.is_alone(member.node_id):
             self.led.pop(member, None)
@@ -80,9 +81,9 @@ class LeasesArePromised(Checker):
         "within their bounds from now on; and for good once a successor is told to campaign"
     )
     heard_at: dict[tuple[int, Member], float] = attrs.field(factory=dict)
-    """When each has last taken an append of a term, by its own clock without its jumps."""
+    """(term, member) -> the member's clock at its last `Append`, minus the jumps of reboots."""
     handed_over: set[int] = attrs.field(factory=set)
-    """The terms in which TimeoutNow has left."""
+    """The terms in which the leader has sent `TimeoutNow`."""
 
     def heard(self, member: Member, message: Message, now: float) -> None:
         if type(message) is Append and message.term == member.raft.state.term:
@@ -124,7 +125,7 @@ class LeasesArePromised(Checker):
 @attrs.frozen
 class _Asked:
     event: int
-    """The scheduler's count."""
+    """The scheduler's event count when the read index was requested."""
     committed: int
     configuration: Configuration
 
@@ -137,7 +138,7 @@ class ReadsAreConfirmed(Checker):
     )
     waiting: dict[tuple[Member, int], _Asked] = attrs.field(factory=dict)
     heard_in: dict[tuple[int, NodeId], int] = attrs.field(factory=dict)
-    """The event in which each has last taken an append of a term."""
+    """(term, node ID) -> the scheduler's event count at that member's last `Append`."""
 
     def heard(self, member: Member, message: Message, now: float) -> None:
         if type(message) is Append and message.term == member.raft.state.term:
@@ -156,7 +157,7 @@ class ReadsAreConfirmed(Checker):
                     f"server {member.name} may read at {read.index}; {asked.committed} was "
                     "committed before it asked"
                 )
-            # Which majority it takes is known here only on the leader, and between two changes.
+            # The required quorum is known only on the leader, and if the membership is unchanged.
             if raft.role is Role.LEADER and raft.configuration is asked.configuration:
                 self._check_round(member, asked)
 

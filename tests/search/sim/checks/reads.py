@@ -28,9 +28,9 @@ class ReadsSeeTheirPast(Checker):
         "answered to anybody before it began; a sequential one what its own client had seen"
     )
     completed: int = 0
-    """The highest index of anything that any application was told of."""
+    """The highest log index of any result or event that any application has received."""
     seen: dict[str, int] = attrs.field(factory=dict)
-    """The same for each client."""
+    """Client -> the highest log index of any result or event that it has received."""
 
     def asked(self, client: SimClient, ask: Ask) -> None:
         sequential = ask.consistency is Consistency.SEQUENTIAL
@@ -88,7 +88,8 @@ class ReadsAreTrue(Checker):
             self.names[done.resource] = resource.name
         name, args = done.operation[1], done.operation[2]
         of = self.names.get(done.resource, "")
-        if name == "add" and done.kind in ("counter", ""):  # "": collected in the same batch
+        # The kind is "" if the counter was garbage-collected in the same batch.
+        if name == "add" and done.kind in ("counter", ""):
             self._set(done.index, of, "", done.value[0])
         elif of in READ_MAPS and (name == "set" or (name == "create" and done.value is not None)):
             self._set(done.index, of, args[0], args[1])

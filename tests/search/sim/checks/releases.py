@@ -26,7 +26,7 @@ class OneVersionAtATime(Checker):
     version: int = 1
     upgraded: set[NodeId] = attrs.field(factory=set)
     members: set[NodeId] = attrs.field(init=False)
-    """Those of the last configuration that was applied."""
+    """The members of the last applied configuration."""
 
     @members.default
     def _first_members(self) -> set[NodeId]:
@@ -41,7 +41,7 @@ class OneVersionAtATime(Checker):
         if step.batch.flags & FLAG_CONFIGURATION:
             members, asked = from_batch(step.batch).members, self.world.newcomers.with_new_release
             self.members = {*members}
-            # A newcomer has run its release when it asks, before it has an id.
+            # A joining server has run its release by the time it asks to join and gets an ID.
             self.upgraded |= {i for i, one in members.items() if one.directory_id in asked}
             self.upgraded |= self.world.newcomers.back_with_new_release
         if version < self.version:
@@ -58,7 +58,7 @@ class OneVersionAtATime(Checker):
                 self._check_new_command(done.index)
 
     def _check_new_command(self, index: int) -> None:
-        """No member stops at a new command, unless it has gone back to the old release."""
+        """Check that a new command is logged only after every member has run the new release."""
         if behind := sorted(self.members - self.upgraded):
             self.fail(f"servers {behind} have never run the new command in entry {index}")
 

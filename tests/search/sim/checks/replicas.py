@@ -1,4 +1,4 @@
-"""Every server's state at an index is the same, byte for byte, and so is what it tells."""
+"""Checks that all servers have identical state and results at each index."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ class OneDigest(Checker):
             self.went_over(member)
 
     def went_over(self, member: Member) -> None:
-        """What is restored is what was frozen, here or elsewhere."""
+        """Check that a restored state equals the state that some server froze at that index."""
         index = member.multiplexer.index
         if index not in self.digests:
             self.fail(f"server {member.name} restores a state at {index}: none was frozen there")
         self.compare(member)
 
     def rested(self, member: Member) -> None:
-        """What the files would be restored to is what was frozen as well."""
+        """Check that the snapshot files restore to the state that was frozen."""
         store = member.disk.store
         registry, limits = self.world.newest_registry, member.config.limits
         index, source = store.compaction.index, store.snapshot.read_back()

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from tests.search.sim.member import Member
 
 DOUBT_S = 1.25
-"""After this at the latest a client looks for another server."""
+"""The longest that a client waits for a silent server before it looks for another."""
 ATTEMPT_S = 0.5
-"""What one server that does not answer may cost it, and what it may pause between two rounds."""
+"""The time allowed for each unresponsive server, and for the pause between two rounds of them."""
 REST_S = 1.0
-"""For all that works: sessions that are opened and closed, members that connect again."""
+"""The time allowed for normal work, such as opening sessions and reconnecting members."""
 DELAY_MAX_S = 0.06
 """The timeouts cover round trips of 120 ms. A longer delay is a fault for as long as it lasts."""
 LAG_MAX = 20
@@ -49,18 +49,18 @@ class CommitsSoon(Checker):
 class ServedSoon(Checker):
     rule = "a client that reaches a server with a majority is served soon after the last fault"
     applied_at: float = 0.0
-    """When it last judged a client to which no exemption applied."""
+    """When this checker last checked a client to which no exemption applied."""
     _state: Any = None
     _since: float = 0.0
-    """Since when the state is what it is."""
+    """When `_circumstances` last changed, or the network was last too slow."""
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
     _over_quota: set[SimClient] = attrs.field(factory=set)
     _servers: dict[SimClient, str] = attrs.field(factory=dict)
-    """The address of each client that was served at its last turn."""
+    """Client -> its server's address, if the client was connected at its last turn."""
 
     def step(self, step: Step) -> None:
-        """A client whose session is ended for its rights begins anew."""
+        """Restart the time limit of each client whose session was revoked."""
         revoked = {one.session_id for one in step.applied.ended if one.reason == REVOKED}
         for client in self.world.clients.values() if revoked else ():
             if client.session_id in revoked:
@@ -82,7 +82,7 @@ class ServedSoon(Checker):
         elif "disk is full" in connector.addresses.causes.get(self._servers.pop(client, ""), ""):
             self._clients[client] = now  # its server has just become full: that is the last fault
         elif any("quota of" in why for why in connector.addresses.causes.values()):
-            self._over_quota.add(client)  # a cause is forgotten as soon as a session is resumed
+            self._over_quota.add(client)  # remember this: resuming a session clears `causes`
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
@@ -90,7 +90,7 @@ class ServedSoon(Checker):
         if client.is_stranded or self._is_quorum_hung(leader):
             return
         if client in self._over_quota:
-            # It was sent away for its rate, or waits until the session of an earlier life expires.
+            # The client exceeded its rate, or must wait for its predecessor's session to expire.
             waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
             if waited_s < limit_s + options.session_timeout_s:
                 return
@@ -105,7 +105,7 @@ class ServedSoon(Checker):
             )
 
     def _circumstances(self, leader: Member | None) -> Any:
-        """What must stay as it is for a while."""
+        """Return a summary of the faults and the leadership. Any change restarts the time limit."""
         world = self.world
         index = 0 if leader is None else leader.multiplexer.index
         members = tuple(
@@ -130,7 +130,7 @@ class ServedSoon(Checker):
         return member.is_up and member.multiplexer.index < index - LAG_MAX
 
     def _serves(self, member: Member, leader: Member, client: SimClient) -> bool:
-        """Whether the client could be served there."""
+        """Return whether `member` is healthy, current, and reaches both the client and leader."""
         if not member.is_up or member.is_paused or member.disk.slow_s:
             return False
         if self._lags(member, leader.multiplexer.index):

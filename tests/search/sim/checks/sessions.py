@@ -1,4 +1,4 @@
-"""Exactly once, in order, the same answer on every retry; and no expiry while a session lives."""
+"""Checks that commands apply exactly once and in order, and that no session expires early."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.search.sim.client import SimClient
 
 Answer = tuple[int, Any, str]
-"""index, value as it was answered, code of the error"""
+"""(log index, result, error code)"""
 
 
 @attrs.define(eq=False, slots=False)
@@ -94,7 +94,7 @@ def _is_followed(call: Call, kind: str, name: str) -> bool:
 class CountedOnce(Checker):
     rule = "invariant 1, from outside: each acknowledged increment counts once, no other does"
     sums: dict[str, list[int]] = attrs.field(factory=dict)
-    """Counter -> [sum of what was acknowledged, least and most that the unknown ones add]."""
+    """Counter -> [acknowledged sum, minimum and maximum sum of calls with unknown outcomes]."""
 
     def answered(self, client: SimClient, call: Call) -> None:
         if not _is_followed(call, "counter", "add"):
@@ -127,7 +127,7 @@ class CountedOnce(Checker):
 class RefusedMeansNever(Checker):
     rule = "G14: a command that ended as certainly not applied never takes effect"
     refused: set[bytes] = attrs.field(factory=set)
-    """Values of such writes; no two writes of a run have the same value."""
+    """The values of writes that were reported as not applied. Each write has a unique value."""
     applied_values: set[bytes] = attrs.field(factory=set)
 
     def step(self, step: Step) -> None:
@@ -182,7 +182,7 @@ class SilentWhenExpired(Checker):
                 count("sessions closed")
             elif one.reason == "expired":
                 count("sessions expired")
-                if one.index in expiries:  # else its events overflowed even when cut
+                if one.index in expiries:  # otherwise the session was ended for unread events
                     self._check(one.session_id, time)
 
     def _check(self, session: int, time: int) -> None:
@@ -215,7 +215,7 @@ class OwnersExpireFirst(Checker):
     def step(self, step: Step) -> None:
         if not self.world.options.uses_leases:
             return
-        # One that is ended early, as it does not read, is told so: see BelieversExclude.
+        # Only expiry entries count. `BelieversExclude` covers sessions ended for unread data.
         expiries, index = set[int](), step.batch.first_index
         for group in step.batch.groups:
             if group.kind == Kind.EXPIRE_SESSION:

@@ -1,4 +1,4 @@
-"""Commands that are done together."""
+"""Checks that transactions are atomic."""
 
 from __future__ import annotations
 
