@@ -58,7 +58,7 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "DeadLetters": {'jobs{state="dead"}': ("0+0", "1+0"), 'jobs{state="ready"}': ("9+0",) * 2},
     "DeadLettersDropped": {"dead_letters_dropped_total": ("50+0", "0+1")},
 }
-"""For each alert its series, while all is well and when not: the start, and a minute's step."""
+"""Alert -> series -> (healthy values, firing values), as promtool's "start+step" per minute."""
 
 
 def promtool(*words: object, text: str = "") -> None:

@@ -40,7 +40,7 @@ class Scene:
         return said.strip()
 
     def hold(self, name: str, what: str, shown_in: str = "Holders") -> Popen[str]:
-        """Have a client hold something or wait for it, and look at that."""
+        """Start a client that holds or waits for a resource, and check that its page lists it."""
         process = self.start(name, f"{what} --session-timeout 5 -- sleep 600")
         self.go(f"resource?name={what.split()[1]}")
         expect(self.part(shown_in)).to_contain_text(name)

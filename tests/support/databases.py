@@ -46,7 +46,7 @@ def postgresql():
         "postgresql+psycopg://me@127.0.0.1:{port}/postgres",
         "initdb --no-sync --auth=trust --username=me --encoding=UTF8 --no-locale {data}",
         "postgres -F -D {data} -k {data} -h 127.0.0.1 -p {port}",
-        signal.SIGINT,  # after SIGTERM, it would wait for its clients to disconnect
+        signal.SIGINT,  # SIGTERM would wait for the clients to disconnect
     )
 
 
@@ -56,7 +56,8 @@ def mariadb():
         "mariadb-install-db --no-defaults --force --datadir={data}",
         "mariadbd --no-defaults --datadir={data} --socket={data}/socket --skip-grant-tables "
         "--bind-address=127.0.0.1 --port={port} --innodb-lock-wait-timeout=10 "
-        "--default-storage-engine=MyISAM",  # which has no transactions: our table must not get it
+        # MyISAM has no transactions, so this tests that our table selects its own engine.
+        "--default-storage-engine=MyISAM",
         signal.SIGTERM,
     )
 
@@ -70,7 +71,7 @@ def _program(name):
 @contextmanager
 def _serving(url, prepare, serve, stop_signal):
     """Run a server, given two command lines in which `{data}` and `{port}` are filled in."""
-    user = "nobody" if os.geteuid() == 0 else None  # they refuse to run as root
+    user = "nobody" if os.geteuid() == 0 else None  # the databases refuse to run as root
     with tempfile.TemporaryDirectory() as folder:
         if user:
             shutil.chown(folder, user)

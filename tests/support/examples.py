@@ -21,7 +21,7 @@ EXAMPLES = ROOT / "examples"
 
 @contextmanager
 def lines_of(url: str, *command: str) -> Iterator[tuple[subprocess.Popen[str], Iterator[str]]]:
-    """A program that runs on, and what it prints, line by line."""
+    """Start a Python program, yield it with an iterator over its output, and kill it on exit."""
     process = subprocess.Popen(
         [sys.executable, "-u", "-W", "error", *command],
         env={**os.environ, "FOLKMOOT_URL": url},
@@ -41,7 +41,7 @@ UWSGI = str(Path(sys.executable).parent / "uwsgi")
 
 
 class Program:
-    """A program that runs, with what it has printed so far."""
+    """A background process whose output is collected in a file."""
 
     def __init__(self, directory: Path, command: tuple[str, ...]) -> None:
         self._output = directory / f"{time.monotonic_ns()}.log"
@@ -60,7 +60,7 @@ class Program:
         return self._output.read_text()
 
     def end(self) -> None:
-        """Ask it to end, and do not wait for long: a worker of Celery takes its time."""
+        """Send SIGTERM, then kill the process group within 2 s: Celery workers are slow to stop."""
         self.process.terminate()
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(2)
@@ -73,7 +73,7 @@ class Program:
 
 
 def until(is_so: Callable[[], object], program: Program, within_s: float = 40.0) -> None:
-    """Wait until something is so; else show what the program has printed."""
+    """Wait for a condition. On a timeout, fail with the program's output."""
     limit = time.monotonic() + within_s
     while not is_so():
         assert time.monotonic() < limit, program.output
@@ -81,7 +81,7 @@ def until(is_so: Callable[[], object], program: Program, within_s: float = 40.0)
 
 
 def ask(url: str, method: str = "GET") -> dict[str, object] | None:
-    """Return what a service answers; None where it does not, or says that it cannot now."""
+    """Return a service's JSON response, or None after an HTTP error or a connection failure."""
     try:
         with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=20) as got:
             found: dict[str, object] = json.load(got)

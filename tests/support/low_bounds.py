@@ -1,15 +1,14 @@
-"""The product's bounds, made so low that random runs reach them.
+"""Lowers the product's internal bounds, so that random runs reach them.
 
-No random run has 10,000 waiters or 1,000 owned keys, so it would never come to the code that takes
-over there. Each run lowers some of these bounds, by its seed. To try one that you have added:
+No random run has 10,000 waiters or 1,000 owned keys, so the code for those cases would never run.
+Each run's seed selects some bounds to lower. To test a bound that you have added:
 
     pytest tests/unit/primitives/test_histories.py tests/unit/core/state/test_retention.py -k bounds
     make sim WITH=low-bounds SEEDS=100
     make programs
 
-A value that is taken when a module is imported, as by `Between(1, WAITERS_MAX)`, stays as it is.
-Sizes of frames, chunks and turns are in `tests/search/sim/scale.py`: every simulated run has those
-low.
+A value that is read at import time, as in `Between(1, WAITERS_MAX)`, is not affected.
+`tests/search/sim/scale.py` sets the sizes of frames, chunks and turns for every simulated run.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ import folkmoot
 from folkmoot._old_paths import NEW_PATHS
 
 Bounds = dict[str, dict[str, tuple[int, ...]]]
-"""Module -> constant -> the values that it may get."""
+"""Module -> constant -> the low values to choose from."""
 
 FEW = (1, 2, 3)
 BYTES = (1, 16, 64)
@@ -64,7 +63,7 @@ PORTIONS: Bounds = {
     "primitives.messaging.topic_machine": {"AGED_MAX": FEW, "PAGE_MESSAGES_MAX": FEW},
     "primitives.data.tree_machine": {"LOOKED_MAX": FEW},
 }
-"""Beyond these the work is done in several parts, or in another way. No call fails for that."""
+"""Bounds above which work is split up or takes another path. They never make a call fail."""
 
 LIMITS: Bounds = {
     "core.state.leases.table": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
@@ -85,7 +84,7 @@ LIMITS: Bounds = {
     "primitives.messaging.queue_machine": {"DEAD_MAX": FEW, "DELIVERED_MAX": FEW},
     "primitives.messaging.topic_machine": {"CURSORS_MAX": FEW},
 }
-"""Beyond these a call may fail with LimitExceeded."""
+"""Bounds above which a call may fail with `LimitExceeded`."""
 
 FORMER_NAMES = {
     "CLEANUP_WORK_MAX": "core.state.context.ASIDE_MAX",
@@ -99,7 +98,7 @@ FORMER_NAMES = {
 
 @contextlib.contextmanager
 def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
-    """Run the block with about half of these bounds lowered; yield which, and to what."""
+    """Lower about half of the bounds within the block. Yield their names and new values."""
     drawn = {}
     with contextlib.ExitStack() as stack:
         for place, bounds in (item for table in tables for item in table.items()):

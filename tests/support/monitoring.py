@@ -22,5 +22,5 @@ def until(find: Callable[[], object], wanted: object = True) -> None:
     while found != wanted:
         assert time.monotonic() < ends_at, found
         time.sleep(0.1)
-        with suppress(OSError):  # it does not listen yet
+        with suppress(OSError):  # the server is not listening yet
             found = find()

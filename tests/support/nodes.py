@@ -60,7 +60,7 @@ class MemoryNodes:
         """The state machines of the servers that start next."""
 
     async def start(self, number: int, join: str = "", disk: int = 0, **joining: object) -> Node:
-        """Start the server of a machine, on its disk or on that of another one."""
+        """Start the server on host `number`, with its own disk or the disk of host `disk`."""
         self.disks[number] = self.disks.get(disk or number, MemoryFiles())
         wanted = JoinConfig(addresses=join, **joining)  # type: ignore[arg-type]
         node: Node = await self.tasks.start(self._run, number, config_of(number, wanted))
@@ -98,7 +98,7 @@ async def machines() -> AsyncIterator[MemoryNodes]:
 
 
 def remove(nodes: list[Node], node_id: int) -> bool:
-    """Ask whoever leads to remove a member; say whether it was begun."""
+    """Ask the leader to remove a member. Return whether the change has started."""
     for replica in (node.server.replica for node in nodes):
         with suppress(FolkmootError):
             index = replica.raft.configuration.index
@@ -110,7 +110,7 @@ def remove(nodes: list[Node], node_id: int) -> bool:
 
 
 async def abandon(leader: Node) -> None:
-    """Let the leader run out of patience with the joining member 2."""
+    """Make the leader abandon joining member 2, as if it had not caught up in time."""
     with mock.patch.object(changes, "CATCH_UP_TIMEOUT_S", 0.0):
         await until(lambda: 2 in leader.server.replica.raft.committed_configuration.abandoned)
 
@@ -120,6 +120,6 @@ def voters(node: Node) -> list[int]:
 
 
 def has_settled(node: Node, wanted: list[int]) -> bool:
-    """Whether a change is over, as far as this server knows."""
+    """Return whether this server sees a committed, non-joint configuration with these voters."""
     state = node.status()["configuration"]
     return voters(node) == wanted and state["committed"] and not state["joint"]

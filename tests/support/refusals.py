@@ -1,4 +1,4 @@
-"""Servers that refuse commands as under overload, which real load seldom brings about."""
+"""Make servers reject commands with `Overloaded`, which real load rarely causes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from folkmoot.core.replica.serving.command_gate import CommandGate
 
 @contextmanager
 def refusing(is_refused: Callable[[bytes], bool]) -> Iterator[None]:
-    """Ask `is_refused` about each frame of commands that is the next of its session.
+    """Reject a session's next expected COMMANDS frame whenever `is_refused(body)` is true.
 
     Enter this before the servers start.
     """
@@ -36,7 +36,7 @@ def refusing(is_refused: Callable[[bytes], bool]) -> Iterator[None]:
 
 @contextmanager
 def refusing_once(word: bytes) -> Iterator[None]:
-    """Refuse the first frame that has this word in it; there has to be one."""
+    """Reject the first COMMANDS frame that contains `word`, and fail if there was none."""
     left = [True]
     with refusing(lambda body: word in body and bool(left) and left.pop()):
         yield

@@ -17,7 +17,10 @@ def scaled(sample: int, full: int) -> int:
 
 
 def rotating_cells(cells: list, parts: int, always: list | tuple = ()) -> list:
-    """Sample a table of which even a quarter takes too long. The part changes with the package."""
+    """Return `always` and one in `parts` of the cells, chosen by a hash of the package's source.
+
+    This is for tables of which even a quarter takes too long. Thorough runs get every cell.
+    """
     if is_thorough():
         return cells
     return [*always, *(one for one in cells[tree_hash() % parts :: parts] if one not in always)]

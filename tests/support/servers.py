@@ -91,7 +91,7 @@ class Servers:
                 await anyio.sleep(0.02)
 
     async def levels(self) -> dict[str, int]:
-        """What is in force, of the program's levels."""
+        """Return the cluster's active feature level, without the state machines' versions."""
         found: dict[str, int] = (await self.view()).best["configuration"]["levels"]
         return {name: level for name, level in found.items() if not name}
 

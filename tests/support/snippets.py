@@ -18,7 +18,7 @@ MARK = re.compile(r"^ *<!-- snippet: *(?P<word>[a-z]+) *(?P<reason>.*?) *-->$")
 
 @attrs.define
 class Program:
-    """One block, or several that continue one another."""
+    """One code block of a page, or several that are joined by `continues` marks."""
 
     path: str
     line: int
@@ -37,7 +37,7 @@ class Program:
 
 
 def programs(path: str, text: str) -> list[Program]:
-    """Cut a page into the programs that its blocks make; raise ValueError for a mark unknown."""
+    """Extract a page's programs. Raise ValueError for an invalid code block or snippet mark."""
     found: list[Program] = []
     lines = iter(enumerate(text.splitlines(), start=1))
     mark: re.Match[str] | None = None

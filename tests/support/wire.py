@@ -25,7 +25,7 @@ ANSWER_S = 10.0
 
 @attrs.define
 class Raw:
-    """One connection that says what it likes."""
+    """A client connection that can send arbitrary bytes."""
 
     stream: anyio.abc.SocketStream
     reader: FrameReader = attrs.field(factory=lambda: FrameReader(1 << 20))
@@ -35,7 +35,7 @@ class Raw:
         await self.stream.send(data)
 
     async def hello(self, **changes: Any) -> list[Any]:
-        """Say hello as a client does, with `changes`, and return the answer's fields."""
+        """Send HELLO with `changes` to its fields, and return the response as `receive` does."""
         fields = {
             "version": PROTOCOL_VERSION,
             "role": "client",
@@ -56,7 +56,7 @@ class Raw:
         return [FrameType(frame_type).name, *decode(frame_type, body)]
 
     async def reason(self) -> str:
-        """Read on until the server closes; why it did, in its own words ("" if it said nothing)."""
+        """Read until the server disconnects. Return its REFUSED code and message, or ""."""
         said = ""
         with anyio.fail_after(ANSWER_S):
             while True:
@@ -76,7 +76,7 @@ async def connect(address: str) -> AsyncIterator[Raw]:
 
 
 def frame(frame_type: int, body: bytes, *, claim: int | None = None) -> bytes:
-    """A frame by hand; `claim` is the length that it says it has."""
+    """Encode a frame. `claim` overrides the length in its header."""
     length = len(body) + 2 if claim is None else claim
     return struct.pack("<IBB", length, frame_type, 0) + body
 

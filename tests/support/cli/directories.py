@@ -1,7 +1,6 @@
-"""Data directories and backups on the real disk, made without a server: for the tests of commands.
+"""Real data directories for command-line tests, built without running a server.
 
-The cluster behind them is tests/support/core/members.py's; its resources are of types that the
-built-in servers do not know.
+They come from a `Members` cluster, and contain resource types that a standard server does not know.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from tests.support.core.members import STORAGE, Members
 
 
 def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:
-    """A cluster with a few things, compacted, and a few entries behind that."""
+    """Return a cluster with a small snapshot, and a few log entries after it."""
     world = Members(count, attrs.evolve(STORAGE, log_keep_bytes=1 << 20) if keeps_log else STORAGE)
     world.start()
     world.elect()
@@ -31,7 +30,7 @@ def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:
 
 
 def write_directory(path: Path, world: Members, node_id: int = 1) -> Path:
-    """Write a member's disk to `path`, as a graceful end leaves it."""
+    """Close a member's log cleanly, and copy its in-memory files to `path`."""
     member = world[node_id]
     member.desk.store.close()
     for name, data in member.files.contents().items():

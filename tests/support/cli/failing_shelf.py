@@ -1,4 +1,4 @@
-"""Shelves that fail at a key: the machine of a server that cannot go on behind some entry."""
+"""Faulty variants of `Shelf`, most of which fail when the key "poison" is put."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from tests.support.core.shelf import Shelf, Tally
 
 
 class LackingShelf(Shelf):
-    """Lacks memory for one thing."""
+    """Raises MemoryError for the key "poison"."""
 
     @command
     def put(self, context: Context, key: str, value: Any, ttl: int = 0) -> list[Any]:
@@ -23,14 +23,14 @@ class LackingShelf(Shelf):
 
 
 class KilledShelf(LackingShelf):
-    """Takes so much memory that the kernel ends the process."""
+    """Kills its process at the key "poison", as the kernel's OOM killer would."""
 
     def fail(self) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 class OnceKilledShelf(KilledShelf):
-    """The same, but only until the file that the environment names is there."""
+    """Kills its process only once, and records that in the file named by $ONCE."""
 
     def fail(self) -> None:
         mark = Path(os.environ["ONCE"])
@@ -40,21 +40,21 @@ class OnceKilledShelf(KilledShelf):
 
 
 class HeavyShelf(Shelf):
-    """Takes too much memory before it comes to the log."""
+    """Kills its process while it restores a snapshot, before any log entry is applied."""
 
     def restore_item(self, context: Any, name: str, args: list[Any], ordinals: Any) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 class BreakingShelf(LackingShelf):
-    """A new version that fails at what the old one took."""
+    """A new version that raises for the key "poison", which the old version accepted."""
 
     def fail(self) -> None:
         raise ValueError("not any more")
 
 
 class SpeechlessTally(Tally):
-    """Cannot say what its state is."""
+    """Raises when its state is saved."""
 
     def remainder(self) -> Any:
         raise ValueError("no words")

@@ -15,7 +15,7 @@ PROGRAM = sys.executable, "-m", "folkmoot"
 
 
 def run(url: str, line: str, code: int = 0, **environment: str) -> str:
-    """Run a command: in this process, which is quicker, unless it would change the process."""
+    """Run a command in this process for speed, or in a child if it would affect the process."""
     words = ["--url", url, *line.split()]
     with pytest.MonkeyPatch.context() as patch:
         for name, value in environment.items():

@@ -1,8 +1,7 @@
-"""A machine that does on request whatever no machine may, wherever a machine is called.
+"""A state machine that breaks the machine contract on request, in commands and callbacks.
 
-Each of SLIPS is one wrong thing: what it raises, returns, retains, supersedes, publishes or
-schedules, or makes of what it was given. They are for all tests that have random machines. Whoever
-gives the context another method adds the ways to use it wrongly.
+A "slip" is one misuse: a bad exception, result or context call. The tests with random machines
+share `SLIPS`. When you add a method to `Context`, add slips that misuse it.
 """
 
 from __future__ import annotations
@@ -16,19 +15,19 @@ from folkmoot.core.errors import CommandError, ConditionFailed, UsageError
 from folkmoot.core.state.machine import Context, Machine, RestoreContext, Retention, command, query
 
 Slip = Callable[[Any, Any, int], Any]
-"""(machine, context, a number of somebody else's: an index, a token, a session) -> answer. The
-machine has `items`, key -> index, and `callers`, sessions.
+"""(machine, context, a foreign index, token or session ID) -> result. The machine must have `items`
+(key -> log index) and `callers` (session IDs).
 """
 
 
 class Number(enum.IntEnum):
-    """What looks like a number or a text, and is none."""
+    """A value that behaves like an int, but does not have exactly that type."""
 
     TWO = 2
 
 
 class Untold(Exception):
-    """Has no text."""
+    """An exception that cannot be converted to a string."""
 
     def __str__(self) -> str:
         raise SystemExit
@@ -39,7 +38,6 @@ class Unread(CommandError):
 
     @property
     def data(self) -> Any:
-        """Fail."""
         raise KeyError("data")
 
     @data.setter
@@ -47,14 +45,14 @@ class Unread(CommandError):
 
 
 class NoTruth:
-    """Neither true nor false, as an array of numbers is."""
+    """Raises when it is tested for truth, as a NumPy array does."""
 
     def __bool__(self) -> bool:
         raise ValueError("ambiguous")
 
 
 class Longer(list[Any]):
-    """Has other elements than it says."""
+    """A list whose length and iterator disagree with its contents."""
 
     def __len__(self) -> int:
         return 0
@@ -78,7 +76,7 @@ def _tell(kind: Any, payload: Any = None, *, keep: bool = False) -> Slip:
 
 
 def _assign(name: str, value: Any) -> Slip:
-    """Assign to the context, and go on with it."""
+    """Return a slip that overwrites an attribute of the context, and then uses the context."""
 
     def slip(machine: Any, context: Context, other: int) -> None:
         setattr(context, name, value)
@@ -88,7 +86,7 @@ def _assign(name: str, value: Any) -> Slip:
 
 
 def _schedule(time: int) -> Slip:
-    """Set a deadline far out of range. It goes again, as no item would bring it back."""
+    """Return a slip that sets an extreme deadline, and clears it as it cannot be restored."""
 
     def slip(machine: Any, context: Context, other: int) -> None:
         context.set_deadline("far", time)
@@ -165,7 +163,7 @@ ANSWERED: dict[str, Slip] = {
 }
 FAULTS = {**RAISED, **OWNED, **{f"tell {name}": slip for name, slip in TOLD.items()}, **SCHEDULED}
 FAULTS.update({**WORKED, **NOTED})
-"""What breaks the resource, in whichever method it is done."""
+"""Slips that break the resource, in whichever method they occur."""
 HARMLESS: dict[str, Slip] = {
     "assign an index": _assign("index", 1 << 40),
     "assign a low index": _assign("index", 1),
@@ -182,16 +180,17 @@ HARMLESS: dict[str, Slip] = {
     "refuse": _raise(ConditionFailed("no")),
     "refuse with what cannot be read": _raise(Unread("no")),
 }
-"""What misleads nobody but itself. Those that refuse are faults in a method that is no command."""
+"""Slips that affect only the machine itself. The "refuse" slips are faults outside a command."""
 
 
 SLIPS = {**FAULTS, **HARMLESS, **ANSWERED}
 
 
 class NoContext:
-    """Stands for the context that a machine has kept, before it has one: as little use.
+    """Stands in for a stale context until the machine has stored one.
 
-    It fails in the same place: else a server that was restarted would find another fault.
+    It must fail at the same point as a stale context, or a restarted server would report a
+    different fault.
     """
 
     index = time = session = 0
@@ -204,9 +203,9 @@ class NoContext:
 
 
 class Careless(Machine):
-    """Things by key, each an item with a deadline; and slips that are to come.
+    """Stores keys as retained items with deadlines, and performs slips now or later.
 
-    - `later` has the slip of the next call of each method, and its number.
+    - `later` maps a method's name to the slip for its next call, and that slip's argument.
     """
 
     type_name = "careless"
@@ -215,7 +214,7 @@ class Careless(Machine):
 
     def __init__(self, config: Any) -> None:
         super().__init__(config)
-        self.burst: int = config.pop("burst", 0)  # it is given its own
+        self.burst: int = config.pop("burst", 0)  # safe, as each machine gets its own copy
         self.items: dict[str, int] = {}
         self.callers: set[int] = set()
         self.later: dict[str, tuple[str, int]] = {}
@@ -223,7 +222,7 @@ class Careless(Machine):
 
     @command
     def put(self, context: Context, key: str) -> int:
-        """Make an item, in the place of another."""
+        """Retain an item for the key, and supersede the key's previous item."""
         self.context = context
         self.callers.add(context.session)
         context.retain()
@@ -235,40 +234,35 @@ class Careless(Machine):
 
     @command
     def slip(self, context: Context, how: str, other: int) -> Any:
-        """Do something wrong."""
         return self._do(how, context, other)
 
     @command
     def slip_later(self, context: Context, method: str, how: str, other: int) -> None:
-        """Do something wrong in another method, the next time that it is called."""
+        """Schedule a slip for the next call of `method`."""
         self.later[method] = how, other
 
     @query
     def look(self, context: Any, how: str) -> Any:
-        """Do something wrong with the context of the last command, which it has kept."""
+        """Perform a slip with the stale context of the last `put`."""
         return self._do(how, self.context, 0)
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """Drop an item, and slip."""
         if key in self.items:
             context.supersede(self.items.pop(key))
         self._slip("on_deadline", context)
 
     def session_ended(self, context: Context, session: int) -> None:
-        """Forget who called, and slip."""
         self.callers.discard(session)
         self._slip("session_ended", context)
 
     def cut_subscriptions(self, context: Context, session: int) -> Any:
-        """Slip."""
         return self._slip("cut_subscriptions", context)
 
     def holds_grant(self, token: int) -> Any:
-        """Slip."""
         return self._slip("holds_grant", self.context)
 
     def idle(self) -> Any:
-        """Slip, or be idle while it owns something."""
+        """Perform a scheduled slip. With none left, claim to be idle even while owning items."""
         return self._slip("idle", self.context) or not self.later
 
     def _slip(self, method: str, context: Context) -> Any:
@@ -277,19 +271,16 @@ class Careless(Machine):
 
     def _do(self, how: str, context: Context, other: int) -> Any:
         if how in OWNED and other in self.items.values():
-            raise KeyError(other)  # it is no other's: to supersede it would be right
+            raise KeyError(other)  # superseding the machine's own item would not be a fault
         return SLIPS[how](self, context, other)
 
     def snapshot(self) -> Any:
-        """Return all of it but who called."""
         return [self.burst, sorted(self.items.items()), self.remainder()]
 
     def remainder(self) -> Any:
-        """Return what is to come, and who called."""
         return [sorted(self.callers), sorted([key, *value] for key, value in self.later.items())]
 
     def restore_remainder(self, data: Any) -> None:
-        """Take it back."""
         callers, later = data
         self.callers = set(callers)
         self.later = {method: (how, other) for method, how, other in later}
@@ -297,6 +288,5 @@ class Careless(Machine):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take an item back."""
         self.items[args[0]] = context.index
         context.set_deadline(args[0], context.time + 300)

@@ -1,4 +1,4 @@
-"""Drives a SessionClient by hand: virtual time, decoded frames, and a short word for each input."""
+"""Drives a `SessionClient` step by step, with virtual time and decoded frames."""
 
 from __future__ import annotations
 
@@ -41,9 +41,10 @@ def decode_sent(data: bytes) -> list[Sent]:
 
 
 class Driver:
-    """One client without a network.
+    """One client without a network. The test plays the servers.
 
-    Every input is followed by a turn; what came out is in `sent`, `answers`, `states` and `events`.
+    Most input methods also run a turn, whose output is collected in `sent`, `answers`, `states` and
+    `events`.
     """
 
     def __init__(
@@ -51,7 +52,7 @@ class Driver:
     ) -> None:
         self.now = 100.0
         self.members: dict[str, Any] = {"members": list(addresses)}
-        """What servers tell by default: that all given addresses are their members'."""
+        """The default details in WELCOME, which list all the given addresses as members."""
         secrets = iter(range(1, 256))
         self.core = SessionClient(
             addresses,
@@ -61,14 +62,14 @@ class Driver:
             "tester",
         )
         self.is_dropped = False
-        """The client has dropped the connection that was present; set back by who looks."""
+        """Whether the client has closed its current connection. The test resets this flag."""
         self._number = 0
         self.connecting: list[str] = []
         self.disconnects: list[str] = []
         self.sent: list[Sent] = []
-        """On the present connection."""
+        """Frames sent on the current connection."""
         self.trial_sent: list[Sent] = []
-        """On the second one."""
+        """Frames sent on trial connections, with which the client probes other servers."""
         self.warnings: list[str] = []
         self.answers: list[SentOperation] = []
         self.admin: list[AdminRequest] = []
@@ -132,7 +133,7 @@ class Driver:
         self.turn()
 
     def hear(self, frames: list[tuple[int, int, bytes]]) -> None:
-        """The present connection brings these frames."""
+        """Deliver frames on the current connection, without running a turn."""
         self.core.received(self.core.connector.number, frames, self.now)
 
     def lose(self, reason: str = "reset") -> None:
@@ -147,7 +148,7 @@ class Driver:
         cluster: bytes = CLUSTER,
         limits: dict[str, Any] | None = None,
     ) -> None:
-        """The attempt succeeds, and the server says WELCOME."""
+        """Complete the current connection attempt, and deliver WELCOME."""
         self.connected()
         self.turn()
         told = self.members | (limits or {})
@@ -156,7 +157,7 @@ class Driver:
         )
 
     def connected(self) -> None:
-        """The present attempt succeeds."""
+        """Complete the current connection attempt, without running a turn."""
         self.core.connected(self.core.connector.number, self.now)
 
     def session(self, session_id: int = 7, sequence: int = 0, timeout_ms: int = 3000) -> None:
@@ -170,16 +171,16 @@ class Driver:
         self.sent.clear()
         return self
 
-    # the second connection, on which another server is tried
+    # trial connections, with which the client probes other servers
 
     @property
     def trial_peer(self):
-        """The newest trial, if any."""
+        """The server of the newest trial connection, or None."""
         return next(reversed(self.core.connector.trials.values()), None)
 
     @property
     def trial(self) -> str:
-        """Where it goes; empty: there is none."""
+        """The address of the newest trial connection, or "" if there is none."""
         trial = self.trial_peer
         return "" if trial is None else trial.address
 
@@ -198,7 +199,7 @@ class Driver:
         )
 
     def trial_serves(self) -> None:
-        """It answers the question that was asked to see whether it does."""
+        """Answer the probe read on the trial connection, to show that its server works."""
         self.trial_receives(FrameType.READ_RESULTS, 0, 30, [1], None)
 
     def trial_lost(self, reason: str = "refused") -> None:
@@ -207,7 +208,7 @@ class Driver:
         self.turn()
 
     def answer_question(self) -> None:
-        """The present server shows that it serves."""
+        """Answer the probe read on the current connection, to show that its server works."""
         self.receive(FrameType.READ_RESULTS, 0, 30, [1], None)
 
     def reconnect(self, sequence: int) -> None:
@@ -243,7 +244,7 @@ class Driver:
         self.receive(FrameType.EVENTS, [[index, previous, packed]])
 
     def opened(self, name: str = "n", resource: int = 5) -> Target:
-        """A target whose id is known, by a first command."""
+        """Return a target that has learned its resource ID from a first command."""
         target = self.target(name)
         command = self.do(target)
         self.results(command.sequence, 20, [resource, None, None])

@@ -74,7 +74,7 @@ class Writer(Client):
         return self.do([MAP, "clear", []])
 
     def fill(self):
-        """Add keys until that is still refused after a pause. Return the count and the error."""
+        """Add keys until a write fails even after a pause. Return the count and the error."""
         for count in range(400):
             if self.set(count):
                 self.world.run(3)

@@ -1,4 +1,4 @@
-"""Two members that meet, without the links between them."""
+"""Runs the peer handshake between two replicas, without a connection."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from folkmoot.transport.frame import FrameReader
 
 
 def greet(ours: Replica, theirs: Replica, expected: NodeId) -> Met | FolkmootError:
-    """Say hello to a server that should be this member; return who it is, or why not."""
+    """Handshake with a server that should be member `expected`. Return the result or the error."""
     try:
         theirs.peer_handshake.heard_hello(_body(ours.peer_handshake.hello(expected)))
     except (RemoteProtocolError, NotAMember) as error:

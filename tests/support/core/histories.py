@@ -1,8 +1,8 @@
-"""Random histories of commands of any type, and several servers that live through them.
+"""Random logs of commands, which check that restored servers match one that never restarts.
 
-One server applies everything and is never restarted. Others are restored from snapshots that
-servers froze on the way, also from those of servers that were restored themselves; and all are
-compared after each batch: what they tell, the whole state, and what is due.
+One server applies the whole log. Others are restored from snapshots taken along the way, including
+snapshots of restored servers. After each batch, all must agree on the results, the state and the
+next deadlines.
 """
 
 from collections.abc import Callable
@@ -91,11 +91,11 @@ OPERATIONS: dict[str, Callable[[Random, int], Operation]] = {
     "shelf": shelf_operation,
     "tally": shelf_operation,
 }
-"""Type -> what may be done to one."""
+"""Resource type -> a function that draws a random command for it."""
 
 
 class Server:
-    """A replicated state with a storage of its own."""
+    """A multiplexer with its own in-memory snapshot store."""
 
     def __init__(self, mux: Multiplexer, snapshot: SnapshotTwin) -> None:
         self.mux = mux
@@ -103,11 +103,11 @@ class Server:
         self._expected: dict[RecordKey, bytes] = {}
 
     def source(self) -> SnapshotTwin:
-        """Return what a server that is restored reads."""
+        """Return a copy of the snapshot to restore another server from."""
         return self.snapshot.copy()
 
     def compact(self, random: Random) -> bool:
-        """Begin a freeze or go on with it; say whether there is a new snapshot."""
+        """Randomly start or continue a snapshot. Return whether one was completed."""
         found = self.mux.freezing
         if found is None:
             if random.random() < 0.2:
@@ -123,7 +123,7 @@ class Server:
 
 @attrs.define
 class Then:
-    """What was to be seen after a batch."""
+    """One encoded batch, with the reference server's results, state and deadlines after it."""
 
     data: bytes
     applied: Applied
@@ -132,7 +132,7 @@ class Then:
 
 
 class History:
-    """A log of one seed, and the servers that live through it.
+    """The random log of one seed, and the servers that apply it.
 
     - `servers[0]` is never restarted; the others are restored from a snapshot of any of them.
     """
@@ -151,7 +151,7 @@ class History:
         self.restored = 0
 
     def run(self, batches: int, *, compacts: bool = True) -> None:
-        """Live through so many batches. Only where servers compact others are restored."""
+        """Apply this many random batches. With `compacts`, also take and restore snapshots."""
         self.apply([encode_open(b"s", 1000, ""), encode_open(b"t", 30, "")])
         for _ in range(batches):
             self.sequences = {session.id: session.sequence for session in self.mux.sessions}
@@ -165,7 +165,8 @@ class History:
         """Apply a batch on all servers, and compare them."""
         data = encode_batch(1, self.mux.index + 1, self.time, groups).data
         batch = decode_batch(data)
-        if self.thens and len(self.thens) % 2:  # a server saves what it has the time for
+        # As a server does, save records before the batch, and sometimes run out of time.
+        if self.thens and len(self.thens) % 2:
             self.mux.save_before(batch, lambda: len(data) % 3 == 0)
         applied = self.mux.apply(batch)
         then = Then(data, applied, self.mux.snapshot(), due(self.mux))
@@ -219,7 +220,7 @@ class History:
                 return self.commands(one)
 
     def marks(self, session_id: int) -> list[int]:
-        """Make a low water and an event index near the truth."""
+        """Draw plausible acknowledgements for a session: [low-water sequence, event index]."""
         session = self.mux.sessions.get(session_id)
         if session is None:
             return [0, 0]
@@ -228,7 +229,7 @@ class History:
         return [max(low, 0), event]
 
     def commands(self, session_id: int) -> Group:
-        """Make a session's next commands, or some that it had before."""
+        """Draw a session's next commands. They sometimes reuse sequence numbers, as retries do."""
         random = self.random
         low, event = self.marks(session_id)
         operations = [self.operation() for _ in range(random.randrange(1, 5))]
@@ -257,14 +258,14 @@ class History:
         return [[name, kind, 1, config], *self.call(kind)]
 
     def call(self, type_name: str, machine: Machine | None = None) -> Operation:
-        """Make a command of a type; of one that is there, often with a token that is held."""
+        """Draw a command for a resource type. With `machine`, often use a token that is held."""
         held = [] if machine is None else [n for n in self.numbers if machine.holds_grant(n)]
         numbers = held if held and self.random.random() < 0.5 else self.numbers[-6:]
         return OPERATIONS[type_name](self.random, self.random.choice(numbers))
 
 
 def follow(mux: Multiplexer, then: Then) -> None:
-    """Apply what others applied before, and compare."""
+    """Apply a recorded batch, and compare the outcome with the reference server's."""
     batch: Batch = decode_batch(then.data)
     assert mux.apply(batch) == then.applied, f"another answer at {batch.first_index}"
     assert mux.snapshot() == then.state, f"another state at {batch.last_index}"
@@ -272,11 +273,10 @@ def follow(mux: Multiplexer, then: Then) -> None:
 
 
 def due(mux: Multiplexer) -> tuple[int | None, int | None]:
-    """Return when something is due."""
     return mux.next_deadline(), mux.next_expiry()
 
 
 def numbers_in(value: Any) -> list[int]:
-    """Find small numbers in an answer: tokens and revisions, most of them."""
+    """Return the small integers in a result, which are mostly tokens and revisions."""
     found = value if type(value) is list else [value]
     return [number for number in found if type(number) is int and 0 <= number < 1 << 20]

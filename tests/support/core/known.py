@@ -1,4 +1,4 @@
-"""What a server says that it knows when it asks to join."""
+"""The feature levels and machine calls that a server reports when it asks to join."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Members of a cluster without threads, sockets or clocks: real Replicas on disks in memory.
+"""A cluster of real replicas on in-memory disks, without threads, sockets or real clocks.
 
-Time is what the test says; frames, jobs beside the loop and writes lie in lists, in order, so that
-a test can lose, repeat, reorder or hold any of them. One `step` of a `Members` is one turn of each
-member that is up. What it is not: the simulator (tests/search/sim), which has faults and chance of
-its own.
+The test controls time. Frames, background jobs and writes wait in lists, so that a test can drop,
+duplicate, reorder or hold them. `Members.step` runs one turn on each running member. For random
+faults, use the simulator in tests/search/sim.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ STORAGE = StorageConfig(
 
 @attrs.frozen
 class Wired:
-    """One frame on its way."""
+    """One frame in flight between two members."""
 
     sender: int
     target: int
@@ -71,16 +70,16 @@ class Wired:
 
 
 class Desk(Housekeeper):
-    """A member's disk, as its replica sees it: what is asked of it is done when the test says."""
+    """A replica's storage interface, which queues writes and jobs until the test runs them."""
 
     def __init__(self, store: LogStore) -> None:
         super().__init__(store, wake=lambda: None)
         self.writes: list[Write] = []
         self.jobs: deque[tuple[Task, Then]] = deque()
         self.holds_compactions = False
-        """A compaction that has begun does not go on."""
+        """Whether a compaction that has started is kept from making progress."""
         self.holds_jobs = False
-        """Nothing beside the loop goes on."""
+        """Whether all background jobs and compactions are kept from making progress."""
         self.boundary_from = store.boundary_from
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
@@ -98,7 +97,7 @@ class Desk(Housekeeper):
         self.jobs.append((job, then))
 
     def work(self) -> None:
-        """Do all that was asked for, and a compaction to its end."""
+        """Run the queued jobs and finish any compaction, unless they are held."""
         while self.jobs and not self.holds_jobs:
             self.start(*self.jobs.popleft())
         is_held = self.holds_jobs or self.holds_compactions
@@ -114,7 +113,7 @@ class Desk(Housekeeper):
 
 
 class OneMember:
-    """A server over all its lives."""
+    """One server, across all its restarts."""
 
     def __init__(self, world: Members, node_id: int, files: MemoryFiles) -> None:
         self.world = world
@@ -122,15 +121,15 @@ class OneMember:
         self.files = files
         self.is_up = False
         self.where: dict[str, Any] = {"members": world.configs}
-        """The part of its configuration that says where it is reached."""
+        """The address settings for this server's `NodeConfig`."""
         self.identity: Identity | None = None
-        """What its directory begins with, if it was taken in later."""
+        """The initial identity of the data directory, or None for an initial member."""
         self.inbox: list[Wired] = []
         self.full_links: set[int] = set()
-        """Members to which so much is unsent that what can wait should."""
+        """The members whose links report a full send buffer."""
         self.trace: list[Any] = []
         self.refusals: list[Exception] = []
-        """Why other members did not speak to it, or it to them."""
+        """The errors of failed handshakes that this member started."""
         self.desk: Desk
         self.replica: Replica
 
@@ -166,7 +165,7 @@ class OneMember:
         self.greet()
 
     def kill(self) -> None:
-        """End the process; what it wrote is still seen."""
+        """Kill the process. Its unsynced writes survive."""
         self.is_up = False
         self.files.kill()
         for other in self.world.up:
@@ -175,7 +174,7 @@ class OneMember:
             )
 
     def cut_power(self, rng: random.Random) -> None:
-        """End the machine: what was not synced may be lost."""
+        """Crash the host. Unsynced writes may be lost."""
         self.is_up = False
         self.files.crash(rng)
 
@@ -187,17 +186,16 @@ class OneMember:
         return node_id in self.full_links
 
     def follow(self, configuration: Configuration) -> None:
-        """Everybody hears everybody here."""
+        """Ignore a new configuration, because all members are always linked here."""
 
     def greet(self) -> None:
-        """Meet all others that are up."""
+        """Run the handshake in both directions with every other running member."""
         for other in self.world.up:
             if other is not self and self.is_up:
                 self._meet(other)
                 other._meet(self)
 
     def _meet(self, other: OneMember) -> None:
-        """Say hello to another one, and hear its answer."""
         met = greet(self.replica, other.replica, NodeId(other.node_id))
         if isinstance(met, Exception):
             self.refusals.append(met)
@@ -236,7 +234,7 @@ class OneMember:
 
 
 class Members:
-    """A cluster. `pass_on` says what becomes of each frame: a test replaces it."""
+    """A cluster. A test can replace `pass_on`, which maps a sent frame to the frames delivered."""
 
     def __init__(
         self,
@@ -254,9 +252,9 @@ class Members:
         self.limits = limits or LimitsConfig()
         self.kind = kind
         self.is_persistent = False
-        """Members keep their past and may compact early, as those on a real disk do."""
+        """Whether members keep restore points and may compact early, as on a real disk."""
         self.calls: Calls = {}
-        """What is in force from the beginning; mostly nothing is listed, to keep entries small."""
+        """The machine calls in the initial configuration. Usually empty, to keep entries small."""
         self.configs = tuple(
             MemberConfig(node_id=NodeId(n), peer_address=f"p{n}:1", client_address=f"c{n}:1")
             for n in range(1, count + 1)
@@ -267,7 +265,7 @@ class Members:
         }
         self.wire: list[Wired] = []
         self.is_hostile = False
-        """Members may refuse each other's frames: somebody else speaks in their names."""
+        """Whether to ignore protocol errors between members, for tests that forge frames."""
         self.pass_on: Callable[[Wired], Sequence[Wired]] = lambda one: [one]
         self.session = 0
         self.sequence = 0
@@ -281,12 +279,12 @@ class Members:
 
     @property
     def levels(self) -> dict[str, int]:
-        """What all members know."""
+        """The highest feature level and machine versions that all members support."""
         known = [registry.levels for registry in self.registries.values()]
         return {name: min(one.get(name, 0) for one in known) for name in known[0]}
 
     def join(self, peer_address: str = "", *, replaces: int = 0, votes: bool = True) -> OneMember:
-        """Have a newcomer taken in, and start it."""
+        """Add a new member through the leader, and start it."""
         number = len(self.members) + 1
         peer = peer_address or f"p{number}:1"
         info = MemberInfo(
@@ -324,7 +322,7 @@ class Members:
 
     @property
     def leader_id(self) -> int:
-        """Who leads; 0: nobody."""
+        """The leader's node ID, or 0 if there is no leader."""
         leading = self._leading()
         return 0 if leading is None else leading.node_id
 
@@ -335,7 +333,7 @@ class Members:
     # -- time ------------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Deliver what is on the wire, then one turn of each, then its jobs and writes."""
+        """Advance time, deliver frames, and run each member's turn, writes and background jobs."""
         self.now += STEP_S
         self.deliver()
         for member in self.up:
@@ -375,14 +373,14 @@ class Members:
     # -- a client --------------------------------------------------------------------------------
 
     def open(self, identity: str = "") -> None:
-        """Open a session, whose commands are proposed by the leader at once."""
+        """Open the session that `do` uses. Its entries are proposed directly on the leader."""
         secret = b"secret %d" % self.elect().replica.raft.last_index
         self.propose(encode_open(secret, 10**9, "client", identity=identity))
         self.session, self.sequence = self.leader.replica.raft.last_index, 0
         assert self.leader.replica.multiplexer.sessions.get(self.session) is not None
 
     def do(self, *operations: Any) -> None:
-        """Have commands applied."""
+        """Propose commands, and wait until the leader has applied them."""
         first = self.sequence + 1
         self.sequence += len(operations)
         body = encode_commands(self.session, first, first - 1, 0, list(operations))
@@ -405,7 +403,7 @@ class Members:
     # -- comparing -------------------------------------------------------------------------------
 
     def are_equal(self) -> bool:
-        """Whether all that are up have applied the same, and nothing is left to apply."""
+        """Return whether a leader is ready, and all running members have applied its whole log."""
         leading = self._leading()
         if leading is None or not leading.replica.raft.is_leader_ready:
             return False
@@ -413,17 +411,17 @@ class Members:
         return all(one.replica.multiplexer.index == index for one in self.up)
 
     def settle(self, seconds: float = 30.0) -> None:
-        """Run until all have everything, and check that it is the same."""
+        """Run until all running members have caught up, and check that their states are equal."""
         self.until(self.are_equal, seconds)
         assert len({one.replica.multiplexer.digest() for one in self.up}) == 1
 
     def disks(self) -> dict[int, dict[str, bytes]]:
-        """Copy all disks, as they would be after a graceful end."""
+        """Copy the files of every member, including unsynced writes."""
         return {n: one.files.contents() for n, one in self.members.items()}
 
 
 def finish(steps: Any) -> Any:
-    """Take all steps of a generator; return what it returns."""
+    """Run a generator to its end, and return its return value."""
     while True:
         try:
             next(steps)

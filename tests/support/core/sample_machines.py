@@ -11,7 +11,7 @@ from folkmoot.core.state.machine import Context, Machine, command
 
 
 class OutOfStockError(folkmoot.CommandError):
-    """A user's own refusal."""
+    """A user-defined command error."""
 
     code = "out_of_stock"
 
@@ -56,7 +56,7 @@ class Account(Machine):
 
 
 class Swapped(Account):
-    """The older version would read this snapshot without an error."""
+    """Swaps the snapshot's fields, which the older version would misread without an error."""
 
     type_version = 2
 
@@ -68,7 +68,7 @@ class Swapped(Account):
 
 
 class Unsure:
-    """A bound of somebody's own, with a bug."""
+    """A user-defined argument bound whose check raises for the values 0 and 7."""
 
     def under(self, limits: LimitsConfig) -> Callable[[Any], str | None]:
         def check(value: Any) -> str | None:

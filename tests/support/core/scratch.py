@@ -1,7 +1,7 @@
-"""A machine that does a bit of everything, and a log of one server to drive a multiplexer with.
+"""A state machine that uses most context features, and a one-server log for a multiplexer.
 
-The log encodes every batch and applies what it decodes from the bytes, as a follower does, and
-keeps the bytes, so that a second multiplexer can be brought to the same state.
+The log encodes each batch and applies the decoded copy, as a follower does. It keeps the bytes, so
+that a second multiplexer can replay them.
 """
 
 from collections.abc import Mapping
@@ -30,9 +30,9 @@ from tests.support.core.snapshot_twin import SnapshotTwin, finish, restore
 
 
 class Scratch(Machine):
-    """A total, a list, a grant with waiters, subscribers, deadlines. Configured by `start`.
+    """A total (initially `start`), a list, a grant with waiters, subscribers and deadlines.
 
-    - Whoever waits, waits behind a holder; nobody waits or holds twice.
+    - The first session in `queue` holds the grant, and no session appears there twice.
     """
 
     type_name = "scratch"
@@ -58,7 +58,7 @@ class Scratch(Machine):
 
     @command
     def push(self, context: Context, item: Any) -> list[Any]:
-        """Return the very list that goes on being changed."""
+        """Append an item, and return the machine's own mutable list instead of a copy."""
         self.items.append(item)
         return self.items
 
@@ -109,7 +109,7 @@ class Scratch(Machine):
 
     @command
     def fault(self, context: Context, how: str) -> Any:
-        """Do what no machine may."""
+        """Break the machine contract in the way that `how` names."""
         match how:
             case "raise":
                 raise KeyError("a bug")
@@ -151,7 +151,7 @@ class Scratch(Machine):
         return self.items[1000] if how == "raise" else (answers | more)[how]
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """What fires depends on the key: most are just reported."""
+        """Report the deadline to the watchers. Some keys also trigger an action."""
         context.publish(self.watchers, "due", [key, context.session])
         name, _, rest = key.partition(":")
         if name == "again":
@@ -194,7 +194,7 @@ class Scratch(Machine):
         self.watchers = dict.fromkeys(watchers)
 
     def _grant(self, context: Context, *, silent: bool = False) -> int:
-        """Give the grant to the first, if he has none; return the token if it is he who asks."""
+        """Grant to the first session unless it already holds. Return the new token, or 0."""
         if not self.queue or self.queue[0][1]:
             return 0
         self.queue[0][1] = context.index
@@ -225,7 +225,7 @@ class Log:
         self.snapshot = SnapshotTwin()
         self.time = 0
         self.faults: list[Fault] = []
-        """Of machines, in the order in which they came up."""
+        """The state machine faults so far, in log order."""
 
     def batch(self, *groups: Group) -> Applied:
         """Append one batch, and apply it."""
@@ -237,16 +237,14 @@ class Log:
         return applied
 
     def restart(self) -> None:
-        """Go on with what the snapshot holds."""
+        """Take a snapshot, continue on a multiplexer restored from it, and compare the digests."""
         before = self.mux.digest()
         self.snapshot.take(finish(self.mux.freeze()))
         self.mux = restore(self.snapshot, self.registry, self.limits)
         assert self.mux.digest() == before, "the restored state's digest differs"
 
     def replay(self, registry: Registry | None = None) -> Multiplexer:
-        """Apply the whole log from the start, on a new server; with other machines it is told of
-        the faults.
-        """
+        """Replay the log on a new multiplexer. With `registry`, it is given the known faults."""
         mux = Multiplexer(registry or self.registry, self.limits)
         if registry is not None:
             mux.add_known_faults(self.faults)
@@ -273,7 +271,7 @@ class Log:
         return self.batch(encode_expire(session_id))
 
     def query(self, reference: Any, name: str, *args: Any, session: int = 0) -> Any:
-        """Return the answer as it arrives."""
+        """Run a query, and return its result after encoding and decoding it."""
         return unpack(pack(self.mux.query(session, [reference, name, list(args)])))
 
 
@@ -287,12 +285,10 @@ class Client:
         self.low_water = 0
         self.event_index = 0
         self.is_taken_elsewhere = False
-        """By a server that knows more machines than the one that applies its commands."""
+        """Whether to skip admission, as if a server with more machine types had done it."""
 
     def group(self, *operations: Any, first: int | None = None) -> Group:
-        """Make a group of commands, as a server lets them in: the next ones, or those from sequence
-        `first`.
-        """
+        """Build and admit a group of commands, numbered from `first` or from the next sequence."""
         if first is None:
             first = self.sequence + 1
             self.sequence += len(operations)
@@ -300,7 +296,8 @@ class Client:
         group = Group(Kind.COMMANDS, len(operations), body)
         if self.is_taken_elsewhere:
             return group
-        with suppress(RemoteProtocolError):  # a server refuses the frame; apply must bear it
+        # A real server would reject a malformed frame, but applying one must still be safe.
+        with suppress(RemoteProtocolError):
             group.decoded = decode_operations(body)
             return admitted(group, self.log.mux, MemberTypes())
         return group
@@ -341,7 +338,6 @@ class Client:
         ]
 
     def kinds(self) -> list[str]:
-        """Return the kinds of the pending events."""
         return [event[3] for event in self.events()]
 
 

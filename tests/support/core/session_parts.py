@@ -16,7 +16,7 @@ from tests.support.core.client_driver import Driver
 
 
 class Loaded(Random):
-    """Always draws the same share of a range, and has addresses tried in their own order."""
+    """A rigged generator: `random` returns `share`, and addresses are tried in order."""
 
     share = 0.0
 
@@ -35,21 +35,21 @@ def addresses_of(given: str = "a", share: float = 1.0, **settings: Any) -> Addre
 
 
 def welcome(addresses: Addresses, peer: Peer, **told: Any) -> Peer:
-    """The server says that it is node 9, and knows no leader."""
+    """Deliver a WELCOME from node 9, which knows no leader."""
     peer.is_connected = True
     addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, b"ours", 9, 0, "", told)
     return peer
 
 
 def served(addresses: Addresses, **told: Any) -> Peer:
-    """The next server carries the session, from time 0 on."""
+    """Connect to the next address, and mark it as serving the session from time 0."""
     peer = welcome(addresses, addresses.next(), **told)
     addresses.ready(peer, 0.0)
     return peer
 
 
 def answer_all(client: Driver, after_s: float) -> int:
-    """Answer what is in flight; return how many commands are in flight then."""
+    """Answer all commands in flight. Return how many the client sends next."""
     pipeline = client.core.pipeline
     client.now += after_s
     client.results(pipeline.low_water + 1, 1000, *[None] * len(pipeline.in_flight))
@@ -57,7 +57,7 @@ def answer_all(client: Driver, after_s: float) -> int:
 
 
 SIZE = 100
-"""Bytes of each command in a frame, of which 2 are its head."""
+"""The encoded size of each command from `commands`, including a 2-byte header."""
 MUCH = 1 << 20
 
 
@@ -70,7 +70,7 @@ def unopened() -> Target:
 
 
 def commands(names: str, target: Target | None = None) -> list[Command]:
-    """One for each letter."""
+    """Return one command of `SIZE` bytes for each letter in `names`."""
     if target is None:
         target = unopened()
         target.learn(5)

@@ -1,7 +1,8 @@
-"""Two small machines whose state is owed to entries, as a user might write them.
+"""Two small state machines that are restored from retained log entries, as a user might write.
 
-`Shelf` is nothing but items: each entry owns what it put, touched or watched. `Tally` counts
-besides how many things ever left it, which no entry is owed to: its remainder.
+All of `Shelf`'s state comes from retained items: one for each stored value, touch and watch.
+`Tally` also counts the values discarded. No entry accounts for that count, so it is saved by
+`remainder`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,7 +24,7 @@ from folkmoot.core.state.machine import (
 
 @attrs.define
 class Thing:
-    """What lies under a key: the item (`index`, `ordinal`), perhaps with a later `touch`."""
+    """A key's value, its retained item (`index`, `ordinal`), and the index of any later `touch`."""
 
     value: Any
     index: int
@@ -33,9 +34,9 @@ class Thing:
 
 
 class Shelf(Machine):
-    """Things by key, some for a time only; and who watches.
+    """A key-value store with optional expiry, and watchers.
 
-    - A key has a deadline exactly when its thing has an expiry.
+    - A key has a deadline exactly when its `Thing` has an expiry.
     """
 
     type_name = "shelf"
@@ -48,7 +49,7 @@ class Shelf(Machine):
 
     @command
     def put(self, context: Context, key: str, value: Any, ttl: int = 0) -> list[Any]:
-        """Return the index, and the value before."""
+        """Store a value, and return [log index, previous value]."""
         before = self.things.get(key)
         context.retain()
         expiry = context.time + ttl if ttl else 0
@@ -75,7 +76,7 @@ class Shelf(Machine):
 
     @command
     def touch(self, context: Context, key: str, ttl: int) -> int | None:
-        """Let a thing stay for so long from now on."""
+        """Make a key expire `ttl` milliseconds from now."""
         thing = self.things.get(key)
         if thing is None:
             return None
@@ -110,7 +111,7 @@ class Shelf(Machine):
 
     @command
     def fault(self, context: Context, how: str) -> None:
-        """Do what no machine may."""
+        """Break the machine contract in the way that `how` names."""
         if how == "twice":
             context.retain()
             context.retain()
@@ -187,7 +188,7 @@ class Shelf(Machine):
 
     @classmethod
     def trim(cls, name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[Any]]:
-        """A condition goes, and so do the dead ones of many."""
+        """Drop arguments that a restore does not need: `swap`'s condition, and superseded pairs."""
         if name == "swap":
             return "put", [args[0], args[2]]
         if name == "put_many":

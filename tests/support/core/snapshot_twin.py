@@ -1,8 +1,8 @@
-"""A deliberately dumb snapshot, in memory: dicts of everything, and nothing is ever packed.
+"""A deliberately simple model of the snapshot store, kept in dictionaries.
 
-It stands in for the storage on both sides of core/protocol/snapshot_data.py: it takes batches and
-what the state froze, each in order, and is what a state is restored from. It checks on the way what
-the storage relies on: items are retained once, in order, and superseded once, while they live.
+It stands in for storage on both sides of core/protocol/snapshot_data.py: it receives batches and
+frozen states in order, and a multiplexer can be restored from it. It also checks the real store's
+assumptions: each item is retained once and in order, and only a live item is superseded.
 """
 
 import copy
@@ -25,12 +25,12 @@ from folkmoot.core.state.snapshot_freeze import Freeze, record_of
 from folkmoot.transport.codec import unpack
 
 BLOCK = 5
-"""Entries in one `Items`: so few that tests have several."""
+"""Entries in each `Items` block. It is small, so that tests have several blocks."""
 
 
 @attrs.define
 class Entry:
-    """One command of the log; `args` shrink as its items die."""
+    """One command of the log. `args` is trimmed as the command's items are superseded."""
 
     time: int
     session: int
@@ -39,13 +39,13 @@ class Entry:
     args: list[Any]
     resource: int = 0
     count: int = 0
-    """How many items it owned."""
+    """The number of items that the command originally retained."""
 
 
 class SnapshotTwin:
-    """All entries of a log, and what is known of them as of `index`.
+    """All commands of a log, and the snapshot at `index`.
 
-    - `live` holds the items that live, all at or below `index`.
+    - `live` holds the items that are not superseded, all at or below `index`.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class SnapshotTwin:
         self.live: dict[int, set[int]] = {}
 
     def copy(self) -> "SnapshotTwin":
-        """Make a twin that goes its own way. (Arguments are replaced, never changed.)"""
+        """Return an independent copy. Arguments can be shared, because they are never mutated."""
         other = SnapshotTwin()
         other.index, other.kept = self.index, dict(self.kept)
         other.entries = {index: copy.copy(entry) for index, entry in self.entries.items()}
@@ -63,7 +63,7 @@ class SnapshotTwin:
         return other
 
     def batch(self, batch: Batch) -> None:
-        """Take the next batch of the log."""
+        """Record the commands of the log's next batch."""
         index = batch.first_index
         for group in batch.groups:
             if group.kind == Kind.COMMANDS and len(group.payload) > COMMANDS_HEADER.size:
@@ -78,7 +78,7 @@ class SnapshotTwin:
             index += group.count
 
     def take(self, frozen: Frozen) -> None:
-        """Take what was frozen since the last time: this is the snapshot of its index now."""
+        """Merge the changes since the previous freeze, to become the snapshot at `frozen.index`."""
         self._take_retained(frozen)
         self._take_superseded(frozen)
         for resource in frozen.ledger.deleted:
@@ -107,7 +107,7 @@ class SnapshotTwin:
             yield self._block(indexes[at : at + BLOCK])
 
     def ordinals(self, index: int) -> Sequence[int]:
-        """Return which items of an entry are said to live."""
+        """Return the ordinals of an entry's live items."""
         return sorted(self.live[index])
 
     def _block(self, indexes: Sequence[int]) -> Items:
@@ -150,7 +150,7 @@ class SnapshotTwin:
 
 
 def expected_records(mux: Multiplexer) -> dict[RecordKey, bytes]:
-    """Make all records from scratch, whatever is noted as changed."""
+    """Encode every snapshot record from scratch, ignoring the multiplexer's change tracking."""
     offset = mux.unix_offset
     core = encode_core(mux.index, mux.time, mux.sessions, mux.epoch, mux.levels, offset)
     records: dict[RecordKey, bytes] = {(RecordKind.CORE, 0): core}
@@ -175,7 +175,6 @@ def restore(
     kind: type[Multiplexer] = Multiplexer,
     known: Sequence[Fault] = (),
 ) -> Multiplexer:
-    """Restore the state that a snapshot holds."""
     steps = kind.restoring(registry, limits, twin, known)
     while True:
         try:

@@ -1,4 +1,4 @@
-"""What the tests of snapshot transfers share: clusters in which one member is far behind."""
+"""Clusters in which one member is far behind, for tests of snapshot transfers."""
 
 from __future__ import annotations
 
@@ -18,21 +18,20 @@ from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import STORAGE, Members, OneMember, Wired
 
 CHUNK_BYTES = 250
-"""So that a snapshot of ten kilobytes takes some rounds of questions."""
+"""Small enough that a 10 kB snapshot needs several rounds of requests."""
 WINDOW_BYTES = snapshot_receiver.WINDOW_CHUNKS * CHUNK_BYTES
 KEEPS_LITTLE = attrs.evolve(STORAGE, log_keep_bytes_max=0)
 WHOLE_LOG = attrs.evolve(STORAGE, log_keep_bytes=1 << 30, log_keep_bytes_max=1 << 30)
 
 
 def set_chunk_bytes(monkeypatch: pytest.MonkeyPatch, size_bytes: int = CHUNK_BYTES) -> None:
-    """Let so many bytes be asked for at once."""
     monkeypatch.setattr(snapshot_frames, "CHUNK_BYTES", size_bytes)
     monkeypatch.setattr(snapshot_receiver, "CHUNK_BYTES", size_bytes)
 
 
 @functools.cache
 def grown(keys: int = 60, rounds: int = 3) -> dict[int, dict[str, bytes]]:
-    """Disks of two that have written, compacted and trimmed, and of one that never started."""
+    """Return disks on which members 1 and 2 have compacted and trimmed, and 3 has never run."""
     world = Members()
     world.start(1, 2)
     world.elect()
@@ -46,7 +45,7 @@ def grown(keys: int = 60, rounds: int = 3) -> dict[int, dict[str, bytes]]:
 
 
 def world_of(**options: Any) -> Members:
-    """Two that have a snapshot and little log, and one that has nothing; all up, one leads."""
+    """Start three members on the disks from `grown`, so that member 3 needs a snapshot."""
     world = Members(disks=grown(), **options)
     world.start()
     return world
@@ -60,7 +59,7 @@ def messages(frames: Sequence[Wired], kind: type) -> list[Any]:
 
 
 class Recorder:
-    """Passes everything on, and keeps what belongs to transfers."""
+    """Delivers all frames, and records those of snapshot transfers."""
 
     def __init__(self, world: Members) -> None:
         self.frames: list[Wired] = []
@@ -72,7 +71,7 @@ class Recorder:
         return [one]
 
     def asked(self) -> list[tuple[bytes, int, int]]:
-        """Places that were asked for: (archive, file, offset)."""
+        """Return the (archive, file, offset) of each requested chunk."""
         asks: list[Ask] = messages(self.frames, Ask)
         return [(a.archive_id, a.file_number, a.offset) for a in asks if a.size_bytes]
 
@@ -87,7 +86,7 @@ def deliver(world: Members, sender: int, target: int, message: Any) -> None:
 
 
 def halfway(world: Members, share: float = 0.5, follower: int = 3) -> None:
-    """Run until so much of the snapshot has arrived."""
+    """Run until the follower has received the fraction `share` of the snapshot."""
 
     def is_there() -> bool:
         found = world[follower].receiving
@@ -112,7 +111,7 @@ def disks_with_a_whole_log_at_2() -> dict[int, dict[str, bytes]]:
 
 
 def hold_in(world: Members, phase: str) -> None:
-    """Run until the follower is in a phase, and keep it there until it has the log, or a leader."""
+    """Run until member 3 reaches a phase of the snapshot install, and stall it there."""
     follower = world[3]
     install = follower.replica.snapshots.install
     if phase == "receiving":
@@ -121,7 +120,7 @@ def hold_in(world: Members, phase: str) -> None:
         return
     world.until(lambda: install.phase == "restoring")
     if phase == "restoring":
-        install._steps = itertools.repeat(0)  # a state that takes long
+        install._steps = itertools.repeat(0)  # a restore that never finishes
         return
     follower.desk.holds_jobs = True
     world.until(lambda: install.phase == "stopping")
@@ -142,7 +141,7 @@ def grow(world: Members, count: int) -> None:
 
 
 def churn(world: Members) -> None:
-    """Overwrite everything, until the snapshot has other files."""
+    """Overwrite every key, until compaction replaces some of the snapshot's files."""
     leader = world.leader
     _, *before = leader.desk.store.snapshot.entries
     world.open()

@@ -1,7 +1,7 @@
-"""A deliberately dumb twin of the multiplexer: no heap, no short way; it scans everything.
+"""A deliberately simple reference model of the multiplexer, with scans in place of indexes.
 
-It takes entries as plain Python data and remembers every answer that it ever gave. Its machines are
-the same `Scratch`, for they are not what is tested. It does not know of bytes, batches or groups.
+It takes entries as plain Python data instead of encoded batches, and keeps every result. It uses
+the same `Scratch` machines as the multiplexer, because they are not under test.
 """
 
 import copy
@@ -29,10 +29,10 @@ class TwinSession:
     answers: dict[int, list[Any]] = attrs.field(factory=dict)
     """Sequence -> [index, value, error code or None]."""
     batches: list[list[Any]] = attrs.field(factory=list)
-    """Pending: [index, previous, [[event, resource id or 0 for kept], ...]]."""
+    """Unacknowledged events: [index, previous, [[event, resource ID or 0 if undroppable], ...]]."""
     last: int = 0
     lost: list[int] = attrs.field(factory=list)
-    """Resources whose events were dropped, and that it has yet to hear of."""
+    """Resources whose events were dropped, and for which the session is still owed a resync."""
 
 
 @attrs.define(eq=False)
@@ -45,14 +45,14 @@ class TwinResource:
 
 
 class Refused(Exception):
-    """An answer with this code, where the real one raises some CommandError."""
+    """Carries the error code of a `CommandError` that the real multiplexer would raise."""
 
     def __init__(self, code: str) -> None:
         self.code = code
 
 
 class Twin:
-    """All state, and the context that its machines see."""
+    """The model's whole state. It also serves as the `Context` of its machines."""
 
     version = 1
     epoch = 0
@@ -66,11 +66,11 @@ class Twin:
         self.overflowed: dict[int, set[int]] = {}
         self.ended: list[list[Any]] = []
         self.leaving: dict[int, TwinSession] = {}
-        """Ended before their timeout was over: what they hold is theirs until then."""
+        """Sessions that were ended early. They keep their grants until their timeout passes."""
         self.is_first = False
         """Whether the next entry begins a batch."""
 
-    # -- what a machine sees
+    # -- the `Context` interface
 
     def publish(
         self, sessions: int | Iterable[int], kind: str, payload: Any = None, *, keep: bool = False
@@ -141,7 +141,7 @@ class Twin:
     # -- entries
 
     def entry(self, time: int) -> None:
-        """Begin an entry: if it is the batch's first, what is due fires."""
+        """Begin an entry. The first of a batch also runs due deadlines, cleanups and resyncs."""
         self.index += 1
         self.time = time
         self.session = 0
@@ -166,13 +166,13 @@ class Twin:
                 self._tell(session_id)
 
     def settle(self) -> None:
-        """End an entry."""
+        """End an entry: handle overflowed sessions, and remove unused idle resources."""
         while self.overflowed:
             for session_id in sorted(self.overflowed):
                 discarded = self.overflowed.get(session_id)
                 if discarded or (discarded is not None and self.over(self.sessions[session_id])):
                     self._cut(session_id)
-                self.overflowed.pop(session_id, None)  # it has acknowledged enough
+                self.overflowed.pop(session_id, None)  # also if it is back under the limit
         for resource_id, resource in sorted(self.resources.items()):
             if not resource.sessions and resource.machine.idle():
                 self._remove(resource_id)
@@ -192,7 +192,7 @@ class Twin:
         return self.index
 
     def _unused(self) -> list[int]:
-        """Sessions whose clients were never heard of again."""
+        """Return the sessions that have had no activity since they were opened."""
         sessions = self.sessions.items()
         return [one for one, s in sessions if s.sequence == 0 and s.seen == s.opened]
 
@@ -231,11 +231,11 @@ class Twin:
             self.resources[resource_id].sessions.discard(session_id)
 
     def command(self, session_id: int, sequence: int, operation: list[Any]) -> list[Any]:
-        """Apply one command, or say what it gets instead: [index, value, error code]."""
+        """Apply, deduplicate or reject one command. Return [index, value, error code]."""
         session = self.sessions.get(session_id)
         if session is None:
             return [self.index, None, "session_expired"]
-        if sequence > session.sequence + 1:  # as one before it in its group was refused
+        if sequence > session.sequence + 1:  # an earlier command of its group was rejected
             return [self.index, None, "overloaded"]
         if sequence <= session.low_water:
             return [self.index, None, "result_expired"]
@@ -322,10 +322,10 @@ class Twin:
         self._remove(args[0])
         return None
 
-    # -- the rest
+    # -- helpers
 
     def over(self, session: TwinSession, times: int = 1) -> bool:
-        """Whether so many times as much as it has to read would be too much."""
+        """Return whether the session's pending events, multiplied by `times`, exceed a limit."""
         events = [event for batch in session.batches for event, _ in batch[2]]
         too_many = times * len(events) > self.limits.session_events_max
         size_bytes = 100 * len(events) + sum(map(len, events))
@@ -358,7 +358,7 @@ class Twin:
             self.end(session_id, "expired", early=True)
 
     def _tell(self, session_id: int) -> None:
-        """Tell a session what it has lost, as long as it has room."""
+        """Publish the resyncs that a session is owed, while its queue is at most half full."""
         session = self.sessions[session_id]
         while session.lost and not self.over(session, times=2):
             self.resource = session.lost[0]

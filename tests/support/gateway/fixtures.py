@@ -32,6 +32,6 @@ async def api():
 @pytest.fixture
 async def node(monkeypatch):
     """A server on TCP, for tests with several clients."""
-    monkeypatch.setattr(lifecycle, "ALONE_S", 0)  # no earlier cluster can claim it
+    monkeypatch.setattr(lifecycle, "ALONE_S", 0)  # skip the wait for an existing cluster
     async with folkmoot.Node(folkmoot.NodeConfig(members=tuple(plan(1, 0)))) as node:
         yield node

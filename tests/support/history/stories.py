@@ -44,7 +44,7 @@ def lines_of(story: str) -> Iterator[dict[str, Any]]:
 
 
 def told(story: str, wrong_at: int | None = None) -> str:
-    """Return the history of a story, with the wrong side of the choice at that offset."""
+    """Convert a story to JSON lines, with the wrong alternative of the `CHOICE` at `wrong_at`."""
     chosen = CHOICE.sub(lambda choice: choice[2 if choice.start() == wrong_at else 1], story)
     return "".join(json.dumps(line) + "\n" for line in lines_of(chosen))
 

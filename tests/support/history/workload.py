@@ -24,7 +24,7 @@ _GIVING_UP = ("withdraw", "abandon")
 
 
 def reads(kind: str, random: Random, number: int) -> list[Operation]:
-    """Return reads that the machine has."""
+    """Return random queries that this type of machine supports."""
     key, flags = random.choice(["a", "b", "c"]), [random.random() < 0.5 for _ in range(2)]
     possible: list[Operation] = [
         ("get", [key] if hasattr(MACHINES[kind], "entry") else []),
@@ -39,12 +39,12 @@ def reads(kind: str, random: Random, number: int) -> list[Operation]:
 
 
 class Worker:
-    """One process. Like a proxy, it uses each number for one request only."""
+    """One client process. Like a proxy, it never reuses a request number for a new request."""
 
     def __init__(self, kind: str, random: Random) -> None:
         self.kind, self.random = kind, random
         self.numbers = deque([1], maxlen=3)
-        """Tokens, versions and the like that it was told lately."""
+        """Recently received tokens and versions, for use as arguments."""
         self.request = 0
 
     async def run(self, steps: int) -> None:
@@ -63,7 +63,7 @@ class Worker:
         number = self.random.choice(self.numbers)
         if self.random.random() < 0.25:
             name, args = self.random.choice(reads(self.kind, self.random, number))
-            is_stale = name == "read" and self.random.random() < 0.5  # as subscribers read back
+            is_stale = name == "read" and self.random.random() < 0.5  # as subscribers do
             level = Consistency.SEQUENTIAL if is_stale else Consistency.LINEARIZABLE
             await resource.query(name, *args, consistency=level)
             return
@@ -88,7 +88,7 @@ class Worker:
 
 
 def record(path: Path, kind: str, seed: int, *, faults: bool = True, steps: int = 80) -> None:
-    """Record four workers. With an odd seed, another has used the resource before, unrecorded."""
+    """Record four workers. With an odd seed, an unrecorded worker uses the resource first."""
 
     async def run(simulation: Simulation) -> None:
         random = simulation.random

@@ -29,7 +29,7 @@ NODES = (1, 2, 3)
 KILLS = 20
 DNS_LAG_S = 10
 CLIENTS = 10
-"""For each of asyncio, trio and threads."""
+"""The number of clients of each kind: asyncio, trio and blocking."""
 
 
 def resolve_from(folder):

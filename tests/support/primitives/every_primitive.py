@@ -19,6 +19,6 @@ async def use_all(cluster: Any, other: Any, *, before: Any = lambda kind: None) 
         except BaseException as error:
             error.add_note(f"with the primitive {kind!r}")
             raise
-        if kind != list(TABLES)[-1]:  # names are taken once
+        if kind != list(TABLES)[-1]:  # the tables reuse resource names
             for resource in await cluster.resources():
                 await cluster.delete(resource.name)

@@ -1,10 +1,9 @@
-"""A client's resource over a bare machine: what `core/client/resource.py` promises proxies, and no
-more.
+"""A fake resource handle over a bare machine, with only the guarantees that proxies may rely on.
 
-It decides when other sessions act: `meanwhile` is called before a command or query takes effect,
-and again when its answer is there and the caller has not run yet. So a test can put whatever it
-likes into every gap that there is. Events are delivered as promised: in log order, before any
-answer of a greater index, and before reads at their index.
+A test can act for other sessions in `meanwhile`. It is called before each command or query takes
+effect, and again before the caller gets the result. Events are delivered as
+`core/client/resource.py` promises: in log order, before any result with a higher index, and before
+reads at their own index.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ def _start_task(function):
 
 
 class FakeCall:
-    """A command that is done when somebody waits for it."""
+    """A command that runs only when it is first awaited."""
 
     def __init__(self, run: Callable[[], Awaitable[Any]]) -> None:
         self.waiter = self
@@ -83,7 +82,7 @@ class FakeResource:
         )
         self.meanwhile: Callable[[], None] = lambda: None
         self.events_seen = 0
-        """How many events were on the wire."""
+        """The number of events delivered to this resource."""
         self.issued: list[str] = []
         self._delivered = 0
 
@@ -137,10 +136,10 @@ class FakeResource:
     def undo(self, operation: Any, *args: Any) -> None:
         self.send(operation, *args)
 
-    # What happens to it:
+    # Events and faults that a test can trigger
 
     def deliver(self) -> None:
-        """Deliver what was published to the session and has not been."""
+        """Deliver the session's events that have been published but not yet delivered."""
         events = self.harness.events
         while self._delivered < len(events):
             event = events[self._delivered]
@@ -156,13 +155,13 @@ class FakeResource:
             self.client.requests.publish(self, index, kind, payload)
 
     def cut(self) -> None:
-        """The servers cut the session's subscriptions: what it has not received is dropped."""
+        """Simulate an overflow: drop undelivered events, end subscriptions and send a resync."""
         self._delivered = len(self.harness.events)
         self.harness.cut(self.session)
         self.tell(self.harness.index, "resync")
 
     def lose_session(self) -> None:
-        """The session ends, and the client opens another one."""
+        """End the session, and continue with a new one."""
         self._delivered = len(self.harness.events)
         self.harness.end(self.session)
         self.session += 100
@@ -174,5 +173,5 @@ class FakeResource:
 
 
 def resource_of(kind: type[Machine]) -> Any:
-    """Return a fake resource with a machine of its own; typed for proxies to take."""
+    """Return a fake resource with its own machine, typed as `Any` so that proxies accept it."""
     return FakeResource(Harness(kind))

@@ -2,18 +2,18 @@
 
 `play` runs a golden script: one step per line, followed by the indented trace that it causes.
 
-    config {'low': 0}          before all others: the resource's configuration
-    version 1                  the machine behaves as this version from here on; else the newest
+    config {'low': 0}          the resource's configuration; must come first
+    version 1                  use this machine version from here on (default: the newest)
     s1 add 3                   session 1 issues a command: name, then arguments as Python literals
-        -> [3, 1]              its answer, or `!! code: message data`
-        s2 @1 changed [3, 0]   an event: to whom, index, kind, payload
-    s1 ? get                   session 1 asks a query
-    advance 1000               log time goes on by so many milliseconds; what is due happens
-    end s1                     the session ends
-    cut s1                     its subscriptions are cut
-    restart                    from a snapshot on, or from the items that live
-    items                      tells the items that live: {index: ordinals}
-    # anything                 a remark
+        -> [3, 1]              its result, or `!! code: message data`
+        s2 @1 changed [3, 0]   an event: session, index, kind, payload
+    s1 ? get                   session 1 runs a query
+    advance 1000               advance log time by 1000 ms, and run the deadlines that are due
+    end s1                     end the session
+    cut s1                     cut the session's subscriptions
+    restart                    restore the machine from its snapshot or its retained items
+    items                      print the live retained items: {index: ordinals}
+    # anything                 a comment
 
 Every script ends with an implicit `restart`.
 """
@@ -34,7 +34,7 @@ SCRIPTS = ROOT / "tests/data/scripts"
 
 
 class Harness(MachineHarness):
-    """One that also checks what the machine's classes promise of themselves."""
+    """A `MachineHarness` that also checks the documented invariants of the machine's classes."""
 
     def digest(self, *, always: bool = False) -> bytes:
         if self.thorough or always:
@@ -43,7 +43,7 @@ class Harness(MachineHarness):
 
 
 class Twins(MachineTwins):
-    """Two of them."""
+    """`MachineTwins` with the invariant checks of `Harness`."""
 
     harness = Harness
 
@@ -109,7 +109,7 @@ def scripts(folder: str) -> list[Any]:
 
 
 def check_script(kind: type[Machine], path: Path, rewrite: bool) -> None:
-    """Compare a golden script with what it causes now, or write it anew."""
+    """Compare a golden script with its current trace, or update the file if `rewrite` is set."""
     text = path.read_text(encoding="utf-8")
     now = play(kind, text)
     if rewrite:

@@ -62,8 +62,9 @@ class Cluster:
             await anyio.lowlevel.checkpoint()
 
     def expire(self, client: Client) -> None:
-        """The cluster ends a client's session, and tells it."""
-        self.server.end_session(client.session_id, "closed")  # no other session hears of it
+        """End a client's session on the server, which notifies the client."""
+        # A real expiry would advance the clock, which affects other sessions too.
+        self.server.end_session(client.session_id, "closed")
 
     def lose_session(self, client=0):
         """Advance the clock until a client's session expires."""

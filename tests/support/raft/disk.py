@@ -1,4 +1,4 @@
-"""A server's disk in memory: what survives a crash, what does not yet, and snapshots of the log."""
+"""An in-memory disk for Raft tests, with durable state, pending writes and snapshots."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ class Transfer:
 
 @attrs.define
 class Disk:
-    """What survives a crash, and the writes that do not yet."""
+    """A node's durable state, and its writes that are not durable yet."""
 
     hard_state: HardState
     batches: list[Batch]
     snapshot: Snapshot
     start: LogPoint = NOWHERE
-    """What stands before the first batch, at or below the end of the snapshot."""
+    """The log position just before the first batch. It is at or before the snapshot's end."""
     staged: list[Snapshot] = attrs.field(factory=list)
     """Snapshots that were transferred and are not yet installed."""
     pending: list[Write] = attrs.field(factory=list)
     delay_s: float | None = 0.0
-    """How long a write takes; None: until the test says `durable`."""
+    """How long a write takes. With None, writes wait until the test calls `Network.durable`."""
     due: list[tuple[float, int]] = attrs.field(factory=list)
 
     @property
@@ -51,7 +51,7 @@ class Disk:
         return self.batches[-1].last_index if self.batches else self.start.index
 
     def term_at(self, index: int) -> int | None:
-        """The term of a boundary; None where there is none at `index`."""
+        """Return the term at `index`, or None unless a batch ends or the log starts there."""
         if index == self.start.index:
             return self.start.term
         return next((b.term for b in self.batches if b.last_index == index), None)
@@ -81,7 +81,7 @@ class Disk:
         self.start, self.batches = point, []
 
     def trim(self, start: LogPoint) -> None:
-        """Give up the batches up to `start`."""
+        """Discard the batches up to `start`."""
         self.start = start
         self.batches = [batch for batch in self.batches if batch.first_index > start.index]
 

@@ -1,4 +1,4 @@
-"""What must hold after every turn of every node, and for all that it says (§3.2, §3.5, §3.8)."""
+"""Invariants of Raft nodes and their messages. Section numbers refer to the Raft dissertation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def check_spoken(node: Node, peer: NodeId, message: Message) -> None:
-    """§3.8: what a message reveals is on disk."""
+    """Check that the term, vote and entries that a message reveals are durable (§3.8)."""
     disk = node.disk
     if isinstance(message, VoteRequest) and message.pre:
         assert message.term == disk.hard_state.term + 1, (node.node_id, message)
@@ -67,12 +67,12 @@ def check_node(network: Network, node: Node) -> None:
 
 
 def check_members(raft: Raft, seen: set[object]) -> None:
-    """§4.3: no two configurations that follow one another can decide without each other.
+    """Check that consecutive configurations have no disjoint quorums (§4.3).
 
-    `seen` are pairs that were looked at.
+    `seen` caches the pairs that have already been checked.
     """
     in_log, base = [*map(from_batch, raft.log.configuration_batches)], raft.state.base
-    # A restarted server's base is its snapshot's, and its log may begin before that.
+    # After a restart, `base` comes from the snapshot, and the log may hold older configurations.
     chain = [base, *in_log] if not in_log or base.index < in_log[0].index else in_log
     for before, after in pairwise(chain):
         pair = (before.index, before.quorums, after.index, after.quorums)
@@ -82,7 +82,7 @@ def check_members(raft: Raft, seen: set[object]) -> None:
 
 
 def can_decide_apart(before: Configuration, after: Configuration) -> bool:
-    """Whether there are two decisions, one in each, that no server takes part in both."""
+    """Return whether a quorum of `before` and a quorum of `after` can be disjoint."""
     everyone = before.voters | before.outgoing | after.voters | after.outgoing
     return any(
         _decides(frozenset(some), before) and _decides(everyone - frozenset(some), after)

@@ -1,9 +1,9 @@
-"""A cluster of pure cores in memory: messages on a wire, disks that finish when told, one clock.
+"""An in-memory cluster of `Raft` objects, with one clock and test-controlled messages and disks.
 
-Not a simulator: no faults happen by themselves. A test cuts links, drops or keeps messages, holds
-disks and crashes nodes; `run` then lets time pass, event by event, in an order that depends on
-nothing but the seed. Every message goes through the codec, and the invariants of §3.2 and of
-"persist before you speak" (§3.8) are checked after every turn of every node.
+No fault happens unless the test causes it, by cutting links, dropping or holding messages, holding
+disks or crashing nodes. `run` advances time in an order that depends only on the seed. Every
+message passes through the codec. Every turn checks the Raft dissertation's safety properties
+(§3.2), and that messages reveal only durable state (§3.8).
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ def voters(*node_ids: int, learners: Iterable[int] = (), index: int = 0) -> Conf
 
 
 def command(text: str) -> Group:
-    """A group of one entry that says `text`."""
+    """Return a group with one entry, whose payload is `text`."""
     return Group(Kind.COMMANDS, 1, text.encode())
 
 
 @attrs.define
 class Node:
-    """One server: its core, its disk, what it has applied, what its reads became."""
+    """One server: its `Raft`, its disk, its applied commands and the outcomes of its reads."""
 
     node_id: NodeId
     disk: Disk
@@ -87,8 +87,6 @@ class Envelope:
 
 
 class Network:
-    """The cluster."""
-
     def __init__(
         self,
         count: int = 3,
@@ -109,20 +107,20 @@ class Network:
         self.cut: set[Link] = set()
         self.latency: Callable[[int, int], float] = lambda sender, receiver: 0.001
         self.fate: Callable[[Envelope], list[Envelope]] = lambda envelope: [envelope]
-        """What becomes of a message that is sent: lost, repeated, late."""
+        """Maps a sent message to those delivered, so that a test can drop, repeat or delay it."""
         self.transfers: list[Transfer] = []
         self.transfer_takes: Callable[[], float] | None = None
-        """How long a leader's snapshot travels to who needs it; None: a test calls `install`."""
+        """Returns a snapshot transfer's duration. With None, the test must call `install`."""
         self.sent: dict[str, int] = {}
         """Messages sent so far, by class name."""
         self.note: Callable[[str], None] = lambda line: None
         self.leaders: dict[int, int] = {}
         self.committed: dict[int, tuple[int, str]] = {}
-        """Index -> (term, what it says) of everything that any node has applied."""
+        """Index -> (term, payload) of every entry that any node has applied."""
         self.commands: dict[int, str] = {}
-        """Those of them that are commands."""
+        """Index -> payload of the commands in `committed`."""
         self.successions: set[object] = set()
-        """Pairs of configurations that were looked at: see `invariants.check_members`."""
+        """The pairs of configurations that `invariants.check_members` has already checked."""
         self.nodes: dict[int, Node] = {}
         for node_id in [*self.configuration.everyone, *map(NodeId, spares)]:
             is_member = node_id in self.configuration.everyone
@@ -169,7 +167,7 @@ class Network:
         assert self.wins(node_id), f"node {node_id} does not win: {self[node_id].status()}"
 
     def wins(self, node_id: int, attempts: int = 20) -> bool:
-        """Let `node_id` alone time out, again and again; return whether it comes to lead."""
+        """Repeatedly time out only `node_id`, and return whether it becomes the leader."""
         for _ in range(attempts):
             if self[node_id].role is not Role.LEADER:
                 self.now = max(self.now, self[node_id].deadline())
@@ -262,7 +260,7 @@ class Network:
     # -- the snapshot ------------------------------------------------------------------
 
     def compact(self, node_id: int, start: int | None = None) -> None:
-        """Make a snapshot up to what is applied; let the log start behind `start`, a boundary."""
+        """Snapshot the applied state, and trim the log up to it or to the batch end `start`."""
         node = self.nodes[node_id]
         log, index = node.raft.log, node.applied_index
         point = LogPoint(index, log.term_at(index), log.log_time_at(index))
@@ -274,7 +272,7 @@ class Network:
         self.turn(node_id)
 
     def install(self, node_id: int, snapshot: Snapshot) -> bool:
-        """Let a snapshot arrive whole; return whether the node has a use for it."""
+        """Deliver a complete snapshot, and return whether the node accepts it."""
         node = self.nodes[node_id]
         point = snapshot.point
         if not node.is_up or not node.raft.may_install(point.index, point.term):
@@ -285,7 +283,7 @@ class Network:
         return True
 
     def _transfer(self, node: Node) -> None:
-        """Send the snapshot to whoever needs it, one at a time to each."""
+        """Start a snapshot transfer to each follower that needs one and has none in progress."""
         if self.transfer_takes is None or not node.is_up:
             return
         for peer in node.raft.followers_below_log():
@@ -309,7 +307,7 @@ class Network:
         return wanted
 
     def deliver(self, sender: int | None = None, receiver: int | None = None) -> int:
-        """Deliver what is on the wire now, in order of sending; return how much that was."""
+        """Deliver the matching messages now in flight, in sending order. Return their number."""
         taken = self.take(sender, receiver)
         for envelope in taken:
             self.deliver_one(envelope)
@@ -322,7 +320,7 @@ class Network:
             self.turn(envelope.receiver)
 
     def settle(self) -> None:
-        """Deliver until the wire is empty, in no time."""
+        """Deliver messages until none is left, without advancing time."""
         for _ in range(10_000):
             if not self.deliver():
                 return
@@ -375,7 +373,7 @@ class Network:
     # -- a node's turn -------------------------------------------------------------------------
 
     def turn(self, node_id: int) -> None:
-        """Do what the node's core wants done, until it wants nothing."""
+        """Perform the node's Raft effects until none is left, and check the invariants."""
         node = self.nodes[node_id]
         said = sum(self.sent.values())
         while ready := node.raft.ready():
@@ -434,7 +432,7 @@ class Network:
         node.raft.applied(commit_index)
 
     def _restore(self, node: Node) -> None:
-        """Go on from the snapshot on the disk: exactly what was committed up to there."""
+        """Restore the disk's snapshot, and check it against the committed commands."""
         snapshot = node.disk.snapshot
         node.applied, node.applied_index = list(snapshot.applied), snapshot.point.index
         committed = [text for i, text in sorted(self.commands.items()) if i <= snapshot.point.index]
@@ -444,7 +442,7 @@ class Network:
         """§3.5, log matching, on all disks."""
         invariants.check_logs([node.disk for node in self.nodes.values()])
 
-    # -- what is written down ------------------------------------------------------------------
+    # -- tracing -------------------------------------------------------------------------------
 
     def _record(self, node: Node, ready: Ready) -> None:
         for event in ready.trace:

@@ -16,7 +16,6 @@ from folkmoot.core.raft import (
 
 
 def show(message: Message) -> str:
-    """One line for a message, as short as it can be read."""
     match message:
         case Append():
             batches = " ".join(
@@ -54,7 +53,6 @@ def show(message: Message) -> str:
 
 
 def show_write(write: Write) -> str:
-    """One line for a write."""
     parts = [f"write {write.number}:"]
     if write.hard_state is not None:
         parts.append(f"term={write.hard_state.term} vote={write.hard_state.voted_for}")

@@ -1,4 +1,4 @@
-"""One core whose peers are the test: every message in and out is in the test's hands."""
+"""A single `Raft` object, for which the test plays all the peers."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def append(
 
 
 class Single:
-    """The core under test is node 1. Its disk is at once durable unless `disk_is_held`."""
+    """The node under test, by default node 1. Writes are durable at once unless `disk_is_held`."""
 
     def __init__(
         self,
@@ -89,13 +89,12 @@ class Single:
         )
         self.disk_is_held = False
         self.writes: list[Write] = []
-        """Every write so far."""
         self.trace: list[TraceEvent] = []
         self.reads: dict[int, int | None] = {}
         self.last = self.raft.ready()
 
     def turn(self) -> list[tuple[int, Message]]:
-        """Take what is ready, store it, apply it; return the messages that left."""
+        """Perform all pending Raft effects, and return the messages sent."""
         messages: list[tuple[int, Message]] = []
         while ready := self.raft.ready():
             assert len(messages) < 1000, f"there is always more to say: {messages[-1]}"
@@ -118,7 +117,7 @@ class Single:
         return self.turn()
 
     def ask(self, sender: int, message: Message, answer: type[Sent]) -> Sent:
-        """Step, and return the one message that went back to `sender`."""
+        """Deliver a message, and return the single reply to `sender`."""
         back = [m for peer, m in self.step(sender, message) if peer == sender]
         assert len(back) == 1, back
         assert isinstance(back[0], answer), back
@@ -187,7 +186,7 @@ class Single:
         round_number: int | None = None,
         wants_commit: bool = False,
     ) -> list[tuple[int, Message]]:
-        """Let `peer` say that it holds everything up to `index` (the end)."""
+        """Deliver `peer`'s acknowledgement of the log up to `index` (default: the last entry)."""
         index = self.raft.last_index if index is None else index
         round_number = self.newest_round if round_number is None else round_number
         reply = AppendReply(
@@ -196,7 +195,7 @@ class Single:
         return self.step(peer, reply)
 
     def refuse(self, peer: int, after: int, index: int, term: int = 0) -> list[tuple[int, Message]]:
-        """Let `peer` refuse the append after `after` and propose to try at `index`."""
+        """Deliver `peer`'s rejection of the append after `after`, with conflict hint `index`."""
         reply = AppendReply(
             self.raft.term, self.newest_round, False, after, 0, index - 1, index, term, False
         )

@@ -12,7 +12,7 @@ DENIED, ANN, SECRET = "permission_denied", "client/ann", b"sixteen of bytes"
 
 
 class Caller(Client):
-    """Says one thing at a time, and returns the answer: or that it was refused."""
+    """Sends one request at a time, and returns the fields of the response or rejection."""
 
     def __init__(self, world: Intrusion, identity: str = "", token: Any = None) -> None:
         super().__init__(world, 1)
@@ -37,13 +37,13 @@ class Caller(Client):
         return self.ask(FrameType.OPEN_SESSION, SECRET, 100_000, "")
 
     def do(self, *operations: Any) -> list[Any]:
-        """Return the errors."""
+        """Send commands, and return their errors."""
         body = encode_commands(self.session_id, self.sequence + 1, self.sequence, 0, [*operations])
         self.sequence += len(operations)
         return self.ask(FrameType.COMMANDS, body=body)[3] or []
 
     def read(self, *operations: Any) -> list[Any]:  # type: ignore[override]
-        """Return the codes of the errors."""
+        """Send queries, and return their error codes."""
         errors = self.ask(FrameType.READ, 1, "sequential", 0, 0, operations)[3]
         return [error[1] for error in errors or ()]
 

@@ -63,7 +63,7 @@ class Link(FakeLink):
 
 
 class Client:
-    """A client by hand, on a connection to one member."""
+    """A minimal client that exchanges raw frames with one member."""
 
     def __init__(
         self, world: Members, node_id: int = 1, origin: str = "", *, opens: bool = True
@@ -84,7 +84,7 @@ class Client:
         self.session_id = self.heard(FrameType.SESSION)[0][0]
 
     def tell(self, data: bytes) -> None:
-        """What one receive brings."""
+        """Deliver encoded frames to the server, as if from one socket read."""
         self.clients.backlog.add(self.connection, FrameReader(1 << 20).feed(data))
 
     def commands(self, *operations: Any) -> Frame:
@@ -103,7 +103,7 @@ class Client:
 
     @property
     def answers(self) -> dict[int, Any]:
-        """Sequence -> its answer, as it came first."""
+        """Sequence number -> the first result received for that command."""
         found: dict[int, Any] = {}
         for first, _, values, _ in self.heard(FrameType.RESULTS):
             for sequence, value in enumerate(values, first):
@@ -120,7 +120,7 @@ class Client:
 
 
 def served(**limits: int) -> Members:
-    """A cluster of one that leads."""
+    """Return a one-member cluster that has elected its leader."""
     world = Members(1, limits=LimitsConfig(**limits))
     world.start()
     world.elect()

@@ -47,7 +47,7 @@ def votes(world: Members, *node_ids: int) -> bool:
 
 
 def begin(world: Members, ask: Callable[[], int | None]) -> None:
-    """Ask for a change until it is begun."""
+    """Repeat a request for a membership change until the leader starts the change."""
     while ask() is None:
         world.step()
 
@@ -57,7 +57,7 @@ def news(world: Members) -> list[str]:
 
 
 def hello(world: Members, sender: int, to: int = 1) -> list[Any]:
-    """What a member says first."""
+    """Return the decoded HELLO that `sender` would send to member `to`."""
     ((_, _, body),) = FrameReader(1 << 20).feed(
         world[sender].replica.peer_handshake.hello(NodeId(to))
     )
@@ -69,7 +69,7 @@ def configuration(count: int) -> Configuration:
 
 
 def of_three(log: Log, in_force: Registry | None = None) -> MemberTypes:
-    """What a server with the machines of `log` knows of two others."""
+    """Return the `MemberTypes` of member 1 of three, which has the machines of `log`."""
     members = MemberTypes(log.mux.directory.calls())
     calls = calls_of(shapes_of(in_force.machines)) if in_force else {}
     present = attrs.evolve(configuration(3), calls=calls)
@@ -109,7 +109,7 @@ def view(world):
 
 
 def slow_down(member: OneMember, sync_s: float) -> None:
-    """Let each sync take so long. Writes that arrive meanwhile wait for the next one."""
+    """Make each sync take `sync_s`. Writes that arrive meanwhile wait for the next sync."""
     syncing: list[Write] = []
     done_at = 0.0
 

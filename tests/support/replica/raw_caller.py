@@ -10,7 +10,7 @@ from tests.search.fuzz.conversation import Conversation
 
 
 class Caller(Client):
-    """Keeps all that it hears."""
+    """Records every frame that it receives in `said`."""
 
     def __init__(self, world: Conversation) -> None:
         super().__init__(world, 1)

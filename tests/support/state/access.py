@@ -16,10 +16,10 @@ ANN, DENIED, OVER = "client/ann", "permission_denied", "limit_exceeded"
 
 
 class World(Log):
-    """A log whose rules are on, with its administrator."""
+    """A log with access rules enforced, and an administrator's session in `root`."""
 
     def __init__(self, **rules: str) -> None:
-        """`rules`: what ann may do, by name."""
+        """`rules` maps resource names to the action that `ANN` is allowed on each."""
         super().__init__(LimitsConfig(), REGISTRY)
         self.root = self.as_("client/root")
         self.rule("", "admin", who="client/root")

@@ -14,7 +14,7 @@ from tests.support.core.scratch import Scratch
 
 
 class Mended(Scratch):
-    """The next version of the machine: it counts where the old one failed."""
+    """A fixed `Scratch`, whose `fault` command increments the total instead of failing."""
 
     @command
     def fault(self, context: Context, how: str) -> int:
@@ -40,7 +40,7 @@ def broken(world: Members) -> list[list[str]]:
 
 
 def said(world: Members) -> list[tuple[int, list[tuple[int, str]]]]:
-    """All that members have said in the leader's log."""
+    """Return the fault reports in the leader's log, as (node ID, [(index, error), ...])."""
     found = [
         decode_findings(group.payload)
         for batch in world.leader.desk.store.batches()
@@ -60,7 +60,7 @@ def restart(world: Members, node_id: int, registry: Registry | None = None) -> N
 
 
 def settle(world: Members) -> None:
-    """Wait until all agree, and know it."""
+    """Run until all members have the same state, and no vote on a fault is open."""
     world.until(
         lambda: world.are_equal() and not any(one.replica.findings.is_open for one in world.up)
     )

@@ -13,7 +13,7 @@ from tests.support.core.scratch import Client, Log
 
 
 class Stock(Machine):
-    """So many pieces, and who is told when some go."""
+    """A stock count with watchers. The `how` argument of `change` selects a misbehaviour."""
 
     type_name = "stock"
     can_be_tried = True
@@ -88,7 +88,7 @@ class Stock(Machine):
 
 
 class Mended(Stock):
-    """Fails nowhere."""
+    """A fixed `Stock`, whose `change` ignores `how`."""
 
     can_be_tried = True
 
@@ -98,7 +98,7 @@ class Mended(Stock):
 
 
 def together(client: Client, *operations: list[Any]) -> list[Any]:
-    """Do commands together; return the answer of each, or [code, message, data] of its error."""
+    """Run a transaction. Return the result or [code, message, data] of its marker and commands."""
     client.low_water = client.sequence
     marker = [0, "together", [len(operations)]]
     (results,) = client.send(marker, *operations)

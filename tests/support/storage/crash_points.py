@@ -19,7 +19,7 @@ WHOLE = batches(1, 30, size_bytes=300)
 
 @attrs.frozen
 class Step:
-    """What is done, and what a crash within it may leave."""
+    """An action on the log, with the logs and hard states that a crash during it may leave."""
 
     act: Callable[[Log], object]
     logs: Sequence[Sequence[Batch]]
@@ -87,7 +87,7 @@ SCENARIOS = {
 
 
 def check(files: MemoryFiles, step: Step) -> None:
-    """What is there is one of the step's logs and states; and it goes on from there."""
+    """Check that recovery finds one of the step's allowed outcomes, and that writes then work."""
     log = Log(files)
     found = log.all()
     assert found in [list(one) for one in step.logs], (

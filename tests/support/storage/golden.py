@@ -17,7 +17,7 @@ from tests.support.storage.history import trim
 
 
 def golden_disk() -> dict[str, bytes]:
-    """Everything that the log's formats know: two terms, a roll-over, a truncation, a mark."""
+    """Build a disk that covers the log format: two terms, a roll-over, a truncation and a mark."""
     files = MemoryFiles()
     log = Log(files)
     log.commit([batch(1, count=3), *batches(4, 6)], term=1, vote=2)
@@ -28,7 +28,7 @@ def golden_disk() -> dict[str, bytes]:
 
 
 def golden_compacted_disk() -> dict[str, bytes]:
-    """Everything that the snapshot's formats know: dead entries, and live ones with dead items."""
+    """Build a disk that covers the snapshot format, with wholly and partly superseded entries."""
     files = MemoryFiles()
     log = Log(files, attrs.evolve(SMALL, compaction_dead_share=0.9))
     named = [["a", "map", 1, {}], "set", [["k1"]]]

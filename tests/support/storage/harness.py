@@ -1,4 +1,4 @@
-"""What the storage tests share: writes, batches, and a log opened on a disk."""
+"""Shared helpers for storage tests: batches, instrumented disks and a log wrapper."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
 
 Disk = Callable[[], Files]
-"""Gives the same disk again and again."""
+"""A function that opens the same disk on every call."""
 SMALL = StorageConfig(segment_bytes=4096)
 OWNER = Identity(b"cluster-of-tests", NodeId(7), b"the first configuration")
 
@@ -37,12 +37,12 @@ def open_log(
 
 
 class Watched(MemoryFiles):
-    """A disk in memory that notes what is done to the log's files."""
+    """An in-memory disk that records writes to log segments, and released files."""
 
     def __init__(self) -> None:
         super().__init__()
         self.written: list[tuple[int, int]] = []
-        """From where to where."""
+        """The (start, end) offsets of each write to a segment."""
         self.released: list[str] = []
 
     def write(self, name: str, offset: int, data: bytes) -> None:
@@ -61,7 +61,7 @@ def lose_power(files: MemoryFiles) -> None:
 
 
 class Log:
-    """A log store whose writes are numbered by themselves."""
+    """Wraps a `LogStore`, and numbers its writes automatically."""
 
     def __init__(self, files: Files, config: StorageConfig = SMALL) -> None:
         self.store = open_log(files, config)
@@ -96,7 +96,7 @@ class Log:
 
 
 class WatchedFiles(MemoryFiles):
-    """Writes down what is done, in order."""
+    """An in-memory disk that records each (operation, file name), in order."""
 
     def __init__(self) -> None:
         super().__init__()

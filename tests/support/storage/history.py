@@ -1,7 +1,8 @@
-"""A log whose liveness is known: random writes of keys in a few resources, with a dumb model.
+"""A random log of key writes, with a simple model of which entries are still live.
 
-It stands in for the replicated state: it writes batches as a leader does, keeps the ledger as the
-machines do, and freezes at will. `expected` is what a snapshot must hold, by the simplest means.
+It stands in for the replicated state: it builds batches as a leader does, records retained and
+superseded items as machines do, and can be frozen at any time. `History.expected` returns the
+contents that a snapshot must have.
 """
 
 from __future__ import annotations
@@ -24,25 +25,25 @@ from folkmoot.core.storage.snapshots import snapshot_file as snapshot_file
 from folkmoot.transport.codec import pack
 
 Contents = tuple[list[tuple[int, int, bytes]], list["Entry"]]
-"""Records and living entries, in order."""
+"""A snapshot's records and live entries, in order."""
 Entry = tuple[int, int, int, int, list[Any], tuple[int, ...]]
-"""index, time, session, resource, [name, args], ordinals that live"""
+"""(index, time, session, resource, [name, args], ordinals of the live items)"""
 
 
 def trim(resource: int, name: str, args: list[Any], ordinals: Any) -> tuple[str, list[Any]]:
-    """Leave out what only dead items needed: keys become None."""
+    """Replace the keys of superseded items with None."""
     living = set(ordinals)
     return name, [[key if at in living else None for at, key in enumerate(args[0])]]
 
 
 @attrs.define(eq=False)
 class History:
-    """Entries up to `index`, and what of them lives."""
+    """Generates log entries, and tracks which of those up to `index` are live."""
 
     rng: Random
     keys: int = 12
     record_bytes: int = 70_000
-    """The largest record: more than a block of them."""
+    """The size of the largest record. The default exceeds one block of a snapshot file."""
     kinds: Sequence[str] = (*("set",) * 6, "many", "many", "remove", "fail", "drop")
     index: int = 0
     time: int = 0
@@ -128,7 +129,7 @@ class History:
             self.entries[index] = (*entry[:5], left)
 
     def drop(self, name: str, resource: int) -> None:
-        """Delete a resource: nobody says which items it had."""
+        """Delete a resource. The ledger records only its ID, and not its items."""
         del self.names[name]
         self.ledger.deleted.append(resource)
         for owned in [one for one in self.owners if one[0] == resource]:
@@ -136,25 +137,24 @@ class History:
             self.entries.pop(index, None)
 
     def record(self) -> None:
-        """Change some record."""
+        """Write or delete a random snapshot record."""
         key = self.rng.choice(((1, 0), (2, 5), (2, 9), (2, 70), (3, 1), (3, 8), (3, 4000)))
         if key in self.records and key != (1, 0) and self.rng.random() < 0.3:
             del self.records[key]
             self.changed[key] = None
         else:
-            # It grows or shrinks.
             size_bytes = self.rng.choice((self.rng.randrange(40), 200, self.record_bytes))
             self.records[key] = self.changed[key] = self.rng.randbytes(size_bytes)
 
     def freeze(self) -> Frozen:
-        """Hand over what has changed since the last time."""
+        """Return the changes since the previous freeze."""
         self.records[1, 0] = self.changed[1, 0] = pack([self.index, self.time])
         frozen = Frozen(self.index, self.time, self.ledger, self.changed, trim)
         self.ledger, self.changed = Ledger(), {}
         return frozen
 
     def copy(self) -> History:
-        """Return one that goes on by itself."""
+        """Return a copy that shares only the random generator."""
         one = copy.copy(self)
         for name in ("owners", "entries", "names", "changed", "records"):
             setattr(one, name, dict(getattr(self, name)))
@@ -162,7 +162,7 @@ class History:
         return one
 
     def unfreeze(self, frozen: Sequence[Frozen]) -> None:
-        """Take back what was frozen, as a server does that restarts and applies it again."""
+        """Mark frozen changes as unsaved again, as a restart and a replay of the log would."""
         later, self.ledger = self.ledger, Ledger()
         changed, self.changed = self.changed, {}
         for ledger in (*(one.ledger for one in frozen), later):
@@ -182,7 +182,7 @@ class History:
 
 
 def contents(source: SnapshotSource) -> Contents:
-    """Read a whole snapshot. What was trimmed away is put back as far as it lives."""
+    """Read all records and live entries of a snapshot."""
     records = list(source.records())
     return records, [entry for items in source.items() for entry in _entries(items)]
 
@@ -200,7 +200,7 @@ def equal(
     found: Contents,
     expected: Contents,
 ) -> bool:
-    """Compare, passing over arguments that only dead items needed."""
+    """Compare snapshot contents, ignoring the arguments of superseded items."""
     return found[0] == expected[0] and [*map(_needed, found[1])] == [*map(_needed, expected[1])]
 
 
@@ -226,7 +226,6 @@ class Compactor:
             assert self.store.sync() == self.number
 
     def compact(self) -> compaction.Compaction:
-        """Roll, freeze, compact and install."""
         self.store.roll()
         done = self.store.compact([self.history.freeze()])
         for _ in done.steps():
@@ -238,7 +237,7 @@ class Compactor:
 
 @contextlib.contextmanager
 def small_steps() -> Iterator[None]:
-    """Let a few entries and records take as many blocks, files and steps as millions do."""
+    """Lower the size constants, so that a small snapshot needs many blocks and steps."""
     with contextlib.ExitStack() as stack:
         for module, name, value in (
             (snapshot_output, "BLOCK_BYTES", 500),

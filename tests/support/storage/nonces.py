@@ -1,4 +1,4 @@
-"""A watch on AES-GCM itself, which fails when a nonce is used twice with one key."""
+"""A wrapper around AES-GCM that fails if a nonce is used twice with one key."""
 
 from __future__ import annotations
 

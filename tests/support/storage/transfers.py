@@ -1,4 +1,4 @@
-"""A snapshot that goes from one disk to another, in pieces, as often as it is cut short."""
+"""Chunked snapshot transfers between two disks, which can be interrupted and resumed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def begun(
 
 @attrs.define(eq=False)
 class Source:
-    """A member that sends: what its snapshot holds, and the log behind it."""
+    """The sending member, with its snapshot archive and that snapshot's expected contents."""
 
     compactor: Compactor
     archive: Archive
@@ -41,7 +41,7 @@ class Source:
 
     @classmethod
     def made(cls, seed: int) -> Source:
-        """Make one whose snapshot has several files."""
+        """Create a source whose snapshot has several files."""
         compactor = begun(seed, keys=100, record_bytes=600)
         for _ in range(3):
             compactor.write(20, value_bytes=200)
@@ -55,7 +55,7 @@ class Source:
         return self.archive.table.point.index
 
     def compact(self) -> Source:
-        """Go on, compact again, and return what is sent then."""
+        """Write more, compact again, and return a source for the new snapshot."""
         self.compactor.write(30)
         self.compactor.compact()
         archive = self.compactor.store.archive()
@@ -64,7 +64,7 @@ class Source:
 
 
 class Asked:
-    """What a receiver asked for: file number -> bytes."""
+    """Counts the bytes that a receiver requested from each file."""
 
     def __init__(self) -> None:
         self.bytes: dict[int, int] = {}
@@ -79,7 +79,7 @@ def receive(
     chunk_bytes: int,
     whole: Callable[[int], None] = lambda _: None,
 ) -> Asked:
-    """Fetch what is missing, chunk by chunk; `whole` hears of each file that is all there."""
+    """Fetch the missing chunks, and call `whole` with the number of each completed file."""
     asked = Asked()
     incoming.begin(source.archive.encoded)
     while (gap := incoming.gap()) is not None:
@@ -94,7 +94,7 @@ def receive(
 
 
 def install(store: LogStore, source: Source, number: int) -> None:
-    """Read back what was received, and go over to it, with a batch behind it."""
+    """Verify the received snapshot, install it, and append one batch."""
     assert equal(contents(store.incoming.read_back()), source.expected)
     batch = attrs.evolve(source.compactor.history, rng=Random(5)).copy().batch()
     store.write([Write(number, install=source.archive.table.point, batches=[batch])])
@@ -112,12 +112,12 @@ def snapshot_of(store: LogStore) -> Contents:
 
 
 def fresh() -> LogStore:
-    """A member that has joined and has nothing."""
+    """Return the empty store of a member that has just joined."""
     return begun(1).store
 
 
 def lagging() -> LogStore:
-    """One that has a snapshot of its own, and a log that goes on differently from the leader's."""
+    """Return a store with its own snapshot, and a log that diverges from the leader's."""
     compactor = begun(2, keys=10, record_bytes=600)
     compactor.write(6)
     compactor.compact()
@@ -126,7 +126,7 @@ def lagging() -> LogStore:
 
 
 def ahead() -> LogStore:
-    """One whose log is longer than the snapshot that it is sent, and wrong."""
+    """Return a store whose diverging log extends past the snapshot that it will receive."""
     compactor = begun(3, keys=10)
     compactor.write(80)
     return compactor.store
@@ -137,7 +137,7 @@ SOURCES: dict[int, Source] = {}
 
 
 def source() -> Source:
-    """Made once: it is only read."""
+    """Return a cached source, which callers must not modify."""
     if not SOURCES:
         with small_steps():
             SOURCES[0] = Source.made(11)
@@ -145,7 +145,7 @@ def source() -> Source:
 
 
 class Transfer:
-    """One whole transfer, and what the receiver had before."""
+    """One transfer, with the receiver's earlier state for checks after a crash."""
 
     def __init__(self, receiver: str) -> None:
         self.source = source()
@@ -163,7 +163,7 @@ class Transfer:
         self.is_installed = True
 
     def check(self) -> None:
-        """All old, or all new; what was whole is not asked for again; and it comes to its end."""
+        """Check that the install was atomic, and that a retry refetches no completed file."""
         store = open_log(self.files)
         index = store.compaction.index
         if index == self.old_index:

@@ -10,7 +10,7 @@ from types import FrameType
 
 
 def started(function: Callable[[], object]) -> Future[object]:
-    """Call it in a thread that the tests do not wait for, should it hang."""
+    """Call a function in a daemon thread, so that a hang does not block the process's exit."""
     future: Future[object] = Future()
 
     def run() -> None:
@@ -24,12 +24,15 @@ def started(function: Callable[[], object]) -> Future[object]:
 
 
 class SoftTimeLimit(Exception):
-    """What a signal's handler raises."""
+    """The exception that a signal handler raises in these tests."""
 
 
 def is_a_moment(frame: FrameType, event: str) -> bool:
-    """Whether Python runs a signal's handler here: where a function begins, and after one that is
-    in C or was called with `*args`. What finalizers and generators raise, it may print and drop.
+    """Return whether to inject a signal handler's exception at this profiler event.
+
+    Python runs handlers at the start of a function, and after a call to C or with `*args`.
+    Finalizers and generator expressions are excluded, because Python may print and discard their
+    exceptions.
     """
     code, caller = frame.f_code, frame.f_back
     if code.co_name in ("__del__", "<genexpr>", "remove", "_remove"):

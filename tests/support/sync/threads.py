@@ -1,7 +1,7 @@
-"""`folkmoot.sync` with the face of the asynchronous API, so that one suite tests both.
+"""Wraps `folkmoot.sync` in the asynchronous API, so that one suite tests both.
 
-Each task of a test gets a thread of its own, in which it calls: locks and elections tell threads
-apart as they tell tasks apart.
+Each task of a test makes its calls in its own thread, because blocking locks and elections identify
+their owner by thread where the asynchronous ones use the task.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from folkmoot.transport.backend import running_task
 PROXIES = [
     name
     for name in (proxy_name(machine.type_name) for machine in BUILTIN_MACHINES)
-    if hasattr(folkmoot.sync, name)  # else it is to be generated yet: tests/unit/sync says so
+    if hasattr(folkmoot.sync, name)  # tests/unit/sync reports a proxy that is not generated yet
 ]
 COUNTERPARTS: dict[type, type] = {
     folkmoot.sync.Cluster: folkmoot.Cluster,
@@ -58,7 +58,7 @@ COUNTERPARTS: dict[type, type] = {
 
 
 class _Thread:
-    """Carries out what one task of a test asks for."""
+    """The thread that makes the blocking calls of one task."""
 
     def __init__(self) -> None:
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()

@@ -1,6 +1,6 @@
-"""What the tests that go through all primitives have to know of each: one module per type.
+"""Per-primitive data for the tests that cover every primitive.
 
-`tests/support/tables/NAME.py` has the TABLE of the primitive whose type is NAME.
+`tests/support/tables/NAME.py` defines `TABLE`, the `Table` of the primitive whose type is NAME.
 """
 
 from __future__ import annotations
@@ -24,32 +24,31 @@ SUBSCRIBE: list[Operation] = [("subscribe", ["prefix", ""]), ("unsubscribe", ["p
 
 @attrs.frozen
 class Table:
-    """One primitive's part in the tests that go through all."""
+    """The commands, settings and scenarios with which the shared tests exercise one primitive."""
 
     operations: Callable[[Random, int], list[Operation]]
-    """(random, a number that somebody was answered lately) -> all its commands, of which one is
-    done next in a random history.
+    """Returns random calls of all commands, from which a random history picks one. Its arguments
+    are a generator and a number from a recent result, such as a token.
     """
     frees: set[str]
-    """Commands that give something back: they are taken while the disk is almost full."""
+    """The commands that release something, and so are accepted while the disk is almost full."""
     filling: list[Operation]
-    """What one session does so that others have many things to go through. An argument may be a
+    """Commands that each of many sessions issues to build up a large state. An argument may be a
     function of the session's number.
     """
     idle: list[Operation]
-    """For each command, calls that change nothing (but for those that `acts` has)."""
+    """Calls that change nothing, for every command that is not in `acts`."""
     configs: list[dict[str, Any]] = attrs.field(factory=lambda: [{}])
-    """Settings that it is made with; the last ones are those that `filling` is for."""
+    """Configurations to create the resource with. `filling` uses the last one."""
     acts: set[str] = attrs.field(factory=set)
     """Commands that always change something."""
     use: Use | None = None
-    """(one client, another) -> does what users do, and compares; on clusters of all kinds."""
+    """Takes two clients, and checks typical use. It runs on every kind of cluster."""
     wait: Callable[[Any], Coroutine[Any, Any, None]] | None = None
-    """(a client) -> waits for what never happens, until it is cancelled. The resource is "w"."""
+    """Takes a client, and blocks on the resource named "w" until it is cancelled."""
 
 
 def drawn(table: Table, random: Random, number: int) -> Operation:
-    """Return any command."""
     return random.choice(table.operations(random, number))
 
 

@@ -1,4 +1,4 @@
-"""The part of the lock for readers and writers in the tests that go through all primitives."""
+"""The read-write lock's part in the tests that go through all primitives."""
 
 from random import Random
 from typing import Any

@@ -1,4 +1,4 @@
-"""Worlds for the links' tests: a pair of transports of each kind, and a receiver that takes notes.
+"""Fixtures for link tests: a pair of transports of each kind, and a recording receiver.
 
 Nothing here sleeps: tests wait for what they expect, and `SAFETY_S` only ends a test that hangs.
 """
@@ -28,13 +28,13 @@ SAFETY_S = 10.0
 FRAME_BYTES_MAX = 1 << 20
 HOST = "127.0.0.1"
 REFUSED = 99
-"""A frame of this type makes a Notes refuse it."""
+"""The frame type for which `Notes` raises a protocol error."""
 BUG = 98
-"""A frame of this type makes a Notes fail."""
+"""The frame type for which `Notes` raises an unexpected exception."""
 
 
 class Notes:
-    """A receiver that writes down what it is called with."""
+    """A receiver that records its callbacks, and checks that they are never reentered."""
 
     def __init__(self) -> None:
         self.frames: list[Frame] = []
@@ -151,7 +151,7 @@ class World:
 
 
 class Pair:
-    """A connection: `near` was connected, `far` accepted."""
+    """Both ends of a connection: `near` is the client's link, and `far` is the server's."""
 
     near: Link
     far: Link
@@ -169,7 +169,7 @@ def frame(text: str, frame_type: int = 1) -> bytes:
 
 
 def raw_connection(address: str) -> socket.socket:
-    """A plain blocking socket: a peer that may do anything."""
+    """Open a plain blocking socket, for tests that send arbitrary bytes."""
     host, _, port = address.rpartition(":")
     return socket.create_connection((host, int(port)), timeout=SAFETY_S)
 
