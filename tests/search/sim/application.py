@@ -183,7 +183,7 @@ class Application:
         self.is_draining = True
         for claim in self.claims:
             if claim.state == "held":
-                self._give_back(claim)
+                self._release(claim)
         self._across.drain()
         self.client.wake()
 
@@ -360,24 +360,24 @@ class Application:
         claim.state, claim.token = "held", token
         self.client.world.checks.granted(self.client, claim.target, token)
         if self.is_draining:
-            self._give_back(claim)
+            self._release(claim)
             return
         if self.rng.random() < 0.5:
             self._fenced_write(claim)
         held_s = self.rng.random() * self.client.world.options.hold_s
-        self.client.world.scheduler.after(held_s, self._done_with, claim, token)
+        self.client.world.scheduler.after(held_s, self._end_hold, claim, token)
 
-    def _done_with(self, claim: Claim, token: int) -> None:
+    def _end_hold(self, claim: Claim, token: int) -> None:
         client = self.client
         if not client.is_alive or claim.state != "held" or claim.token != token:
             return
         if client.is_paused:
-            client.world.scheduler.after(0.1, self._done_with, claim, token)
+            client.world.scheduler.after(0.1, self._end_hold, claim, token)
             return
-        self._give_back(claim)
+        self._release(claim)
         client.wake()
 
-    def _give_back(self, claim: Claim) -> None:
+    def _release(self, claim: Claim) -> None:
         claim.state = "leaving"
         self.client.world.checks.given_up(self.client, claim.target)
         if self.rng.random() < 0.7:

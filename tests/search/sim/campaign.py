@@ -54,12 +54,12 @@ def with_bug(name: str) -> AbstractContextManager[None]:
 def run_all(runs: Iterable[Options], jobs: int, bug: str = "") -> Iterator[Result]:
     """Yield results in input order, so that an interrupted campaign has no gaps in its seeds."""
     with ProcessPoolExecutor(jobs, get_context("spawn"), _prepare_process) as processes:
-        under_way: deque[Future[Result]] = deque()
+        in_flight: deque[Future[Result]] = deque()
         for options in runs:
-            under_way.append(processes.submit(_run, options, bug))
-            if len(under_way) >= _AHEAD * jobs:
-                yield under_way.popleft().result()
-        yield from (one.result() for one in under_way)
+            in_flight.append(processes.submit(_run, options, bug))
+            if len(in_flight) >= _AHEAD * jobs:
+                yield in_flight.popleft().result()
+        yield from (one.result() for one in in_flight)
 
 
 def _prepare_process() -> None:

@@ -38,7 +38,7 @@ class SimHousekeeping(Housekeeper):
 
     def post(self, job: Task, then: Then) -> None:
         self._jobs.append((job, then))
-        self._go_on()
+        self._schedule_pending()
 
     @property
     def is_idle(self) -> bool:
@@ -64,7 +64,7 @@ class SimHousekeeping(Housekeeper):
     def _delay_s(self) -> float:
         return self._disk.member.world.options.step_s * 2 * self._rng.random()
 
-    def _go_on(self) -> None:
+    def _schedule_pending(self) -> None:
         if (self._jobs or self.compaction is not None) and not self._is_waiting:
             self._schedule(self._delay_s() + self._disk.slow_s / 4)
 
@@ -86,7 +86,7 @@ class SimHousekeeping(Housekeeper):
         except (PowerCut, StorageError) as error:
             self._disk.failed(error)
         if member.is_up:
-            self._go_on()
+            self._schedule_pending()
 
     def _do_next(self) -> None:
         """Start the next task if that is allowed, or else take a compaction step."""
@@ -117,7 +117,7 @@ class SimHousekeeping(Housekeeper):
             trace.count("transfers resumed", int(isinstance(answer, list) and any(answer)))
         elif isinstance(job, Receive):
             if isinstance(answer, int):  # else the disk had no room, and nothing was written
-                self._rot(job)
+                self._corrupt_chunk(job)
             self._crash("while receiving")
         elif isinstance(job, ReadArchive):
             self._crash("while sending")
@@ -131,7 +131,7 @@ class SimHousekeeping(Housekeeper):
             member.strike = point
             member.strikes(point)
 
-    def _rot(self, job: Receive) -> None:
+    def _corrupt_chunk(self, job: Receive) -> None:
         """Sometimes flip a bit in a received chunk, at most once for each snapshot.
 
         The receiver must detect the damage when it verifies the snapshot.

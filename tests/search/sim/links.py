@@ -24,7 +24,7 @@ class ServerLink:
         self.on_room: Callable[[], None] | None = None
         self._down = down
         self._full_bytes = full_bytes
-        down.on_arrival = self._look_for_room
+        down.on_arrival = self._check_drained
         self._deliver = deliver
         self._held: list[bytes | None] | None = None
 
@@ -60,7 +60,7 @@ class ServerLink:
         """Close like `close`: bytes in flight still reach the client."""
         self._down.end()
 
-    def _look_for_room(self) -> None:
+    def _check_drained(self) -> None:
         if self.is_full and self.unsent_bytes <= self._full_bytes // 4:
             self.is_full = False
             if self.on_room is not None:
@@ -82,9 +82,9 @@ class Connection:
         self._life = member.life
         self.up = Stream(network, client.name, member.name, self._to_server)
         self.down = Stream(network, member.name, client.name, self._to_client)
-        network.scheduler.after(network.delay(), self._knock)
+        network.scheduler.after(network.delay(), self._reach_server)
 
-    def _knock(self) -> None:
+    def _reach_server(self) -> None:
         """Accept or refuse the connection attempt, or ignore it if the network is blocked."""
         network, member = self.network, self.member
         if self.is_dropped or not network.is_open(self.client.name, member.name):

@@ -69,7 +69,7 @@ class Nemesis:
         faults = self.world.options.faults
         if faults is not None:
             for fault in faults:
-                self.world.scheduler.at(fault.at_s, self._strike_again, fault)
+                self.world.scheduler.at(fault.at_s, self._replay_fault, fault)
         elif self._rate:
             self._later()
 
@@ -83,7 +83,7 @@ class Nemesis:
         (act,) = self.rng.choices([act for _, act in self._acts], [rate for rate, _ in self._acts])
         self._do(act)
 
-    def _strike_again(self, fault: Fault) -> None:
+    def _replay_fault(self, fault: Fault) -> None:
         for _, act in self._acts:
             if act.__name__ == fault.kind and not self.is_over:
                 self.rng.seek(fault.position)
@@ -103,7 +103,7 @@ class Nemesis:
         leading = [member for member in up if member.raft.role is Role.LEADER]
         return self.rng.choice(leading if leading and self.rng.random() < 0.5 else up)
 
-    def _a_client(self) -> SimClient | None:
+    def _pick_client(self) -> SimClient | None:
         living = [client for client in self.world.clients.values() if client.is_alive]
         return self.rng.choice(living) if living else None
 
@@ -137,7 +137,7 @@ class Nemesis:
             member.free_memory = self.rng.randint(0, 1 << 15)
             self.world.trace.count("low memories")
             self.world.trace.add("low memory", member.name, member.free_memory)
-            self.world.scheduler.after(2 * self._while(), setattr, member, "free_memory", 1 << 40)
+            self.world.scheduler.after(2 * self._fault_s(), setattr, member, "free_memory", 1 << 40)
 
     def stop(self) -> None:
         """Ask a server to stop gracefully."""
@@ -164,7 +164,7 @@ class Nemesis:
         if member is not None and not member.is_paused:
             self.world.trace.count("pauses")
             member.pause()
-            self.world.scheduler.after(self._while(), member.resume)
+            self.world.scheduler.after(self._fault_s(), member.resume)
 
     def transfer(self) -> None:
         """Ask the leader to transfer leadership, to a random member or to one of its choice."""
@@ -309,7 +309,7 @@ class Nemesis:
             def quick() -> None:
                 member.disk.slow_s = 0.0
 
-            self.world.scheduler.after(self._while(), quick)
+            self.world.scheduler.after(self._fault_s(), quick)
 
     def hang_disk(self) -> None:
         """Let no sync return for seconds: on one server, or sometimes on all."""
@@ -340,7 +340,7 @@ class Nemesis:
             free_bytes = self.rng.randint(0, 1 << 13)
             member.disk.limit(free_bytes)
             self.world.trace.add("full disk", member.name, free_bytes)
-            self.world.scheduler.after(self._while(), member.disk.limit, None)
+            self.world.scheduler.after(self._fault_s(), member.disk.limit, None)
 
     # -- compaction ----------------------------------------------------------------------------
 
@@ -399,7 +399,7 @@ class Nemesis:
         world.trace.count("partitions")
         world.trace.add("block", shape, str(sorted(ways)))
         number = world.network.block(ways)
-        world.scheduler.after(self._while(), self._unblock, number)
+        world.scheduler.after(self._fault_s(), self._unblock, number)
 
     def _unblock(self, number: int) -> None:
         self.world.trace.add("unblock", number)
@@ -435,19 +435,19 @@ class Nemesis:
 
     def crash_client(self) -> None:
         """Crash a client, and start its replacement later."""
-        client = self._a_client()
+        client = self._pick_client()
         if client is not None:
             client.crash()
-            self.world.scheduler.after(self._while(), self.world.start_client, client.number)
+            self.world.scheduler.after(self._fault_s(), self.world.start_client, client.number)
 
     def pause_client(self) -> None:
         """Suspend a client for a random time, which may exceed its session timeout."""
-        client = self._a_client()
+        client = self._pick_client()
         if client is not None and not client.is_paused:
             client.pause()
-            self.world.scheduler.after(2 * self._while(), client.resume)
+            self.world.scheduler.after(2 * self._fault_s(), client.resume)
 
-    def _while(self) -> float:
+    def _fault_s(self) -> float:
         """Draw the duration of a fault, from 0.05 to 3 seconds."""
         return self.rng.choice((0.1, 0.6, 2.0)) * (0.5 + self.rng.random())
 

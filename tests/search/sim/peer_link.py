@@ -138,7 +138,7 @@ class PeerLink:
         network.trace.count("silent links replaced", self.stream is not None)
         self.breaks()
         self.stream = Stream(network, source.name, target.name, self._deliver)
-        self.stream.on_arrival = self._look_for_room
+        self.stream.on_arrival = self._check_drained
         self._receipts = Stream(network, target.name, source.name, self._on_receipt)
         self._target_life, self._receipt_at = target_life, target.clock.now() + RECEIPT_S
         self._tell(self._monitor.connected)
@@ -166,7 +166,7 @@ class PeerLink:
 
     # -- receiving -----------------------------------------------------------------------------
 
-    def _look_for_room(self) -> None:
+    def _check_drained(self) -> None:
         stream = self.stream
         if self.is_full and stream is not None:
             self.is_full = stream.unsent_bytes > self.network.options.full_bytes // 4

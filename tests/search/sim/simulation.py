@@ -137,7 +137,7 @@ class Simulation:
         self.newcomers = Newcomers(self)
         self.strangers = Strangers(self, self.random("strangers"))
         self.nemesis = Nemesis(self, self.random("nemesis"))
-        self._nobody = Member(self, NodeId(0), Clock(self.scheduler, 1.0, 0.0))
+        self._vacant = Member(self, NodeId(0), Clock(self.scheduler, 1.0, 0.0))
         """A server that never starts, and so refuses connections at vacated addresses."""
         self._make_members()
 
@@ -177,7 +177,7 @@ class Simulation:
         """Make the server's client address refuse connections, because the server is moving."""
         address = member.config.member().client_address
         if self.by_address.get(address) is member:  # another server may have taken the address
-            self.by_address[address] = self._nobody
+            self.by_address[address] = self._vacant
 
     @property
     def up(self) -> list[Member]:
@@ -329,21 +329,21 @@ class Simulation:
         catch_up_s = (max(last) - min(last)) * ENTRY_S
         patience_s = REST_TIMEOUTS * timeout_s
         patience_s += TRANSFER_S if self.options.compacts else catch_up_s
-        self._demand_level(patience_s, timeout_s)
+        self._demand_in_sync(patience_s, timeout_s)
         self._demand_compacted("servers have not compacted their logs")
         for member in self.members.values():
             self.checks.settled(member)
         if self.options.compacts:
             self._compact_everything()
 
-    def _demand_level(self, patience_s: float, timeout_s: float) -> None:
+    def _demand_in_sync(self, patience_s: float, timeout_s: float) -> None:
         """Require all servers to reach the same applied index.
 
         If keep-alives are as frequent as heartbeats, followers learn of each commit only with the
         next entry, and always trail. They must then apply the current last entry within
         `timeout_s`.
         """
-        if self._is_level() or self.scheduler.run(self.scheduler.now + patience_s, self._is_level):
+        if self._in_sync() or self.scheduler.run(self.scheduler.now + patience_s, self._in_sync):
             return
         members = self.members.values()
         newest = max(one.raft.last_index for one in members)
@@ -389,7 +389,7 @@ class Simulation:
     def _calls_ended(self) -> bool:
         return all(client.application.is_idle for client in self.clients.values())
 
-    def _is_level(self) -> bool:
+    def _in_sync(self) -> bool:
         indexes = {
             (m.multiplexer.index, m.raft.last_index) if m.is_up else (0, 0)
             for m in self.members.values()

@@ -134,10 +134,10 @@ class DiskWorkload:
 
     def _delete(self, groups: Any) -> Steps:
         for group in groups:
-            yield from self._insist((f"bulk {group}", "list", "clear", ()))
-            yield from self._insist(("bulk", "map", "delete_prefix", (f"{group}/",)))
+            yield from self._retry((f"bulk {group}", "list", "clear", ()))
+            yield from self._retry(("bulk", "map", "delete_prefix", (f"{group}/",)))
 
-    def _insist(self, command: Command) -> Steps:
+    def _retry(self, command: Command) -> Steps:
         """Retry a delete while its resource exists. A low disk would reject creating it."""
         while not self._world.up or self._world.some_member().multiplexer.directory.named(
             command[0]

@@ -105,18 +105,18 @@ def stop_threads() -> None:
 
 
 async def _call(function: Callable[[], Any]) -> Any:
-    return _faced(await _THREADS[running_task()].call(function))
+    return _wrapped(await _THREADS[running_task()].call(function))
 
 
-def _faced(value: Any) -> Any:
+def _wrapped(value: Any) -> Any:
     if type(value) is tuple:
-        return tuple(map(_faced, value))
+        return tuple(map(_wrapped, value))
     return Threaded(value) if type(value) in COUNTERPARTS else value
 
 
-def _bare(value: Any) -> Any:
+def _unwrapped(value: Any) -> Any:
     if isinstance(value, partial):
-        return partial(_bare(value.func), *value.args, **value.keywords)
+        return partial(_unwrapped(value.func), *value.args, **value.keywords)
     return value._value if isinstance(value, Threaded) else getattr(value, "method", value)
 
 
@@ -131,12 +131,12 @@ class Threaded:
         member = getattr(value, name)
         counterpart = inspect.unwrap(getattr(COUNTERPARTS[type(value)], name, member))
         if not callable(member):
-            return _faced(member)
+            return _wrapped(member)
 
         def call(*args: Any, **options: Any) -> Any:
-            args = tuple(_bare(one) for one in args)
-            options = {key: _bare(one) for key, one in options.items()}
-            return _faced(member(*args, **options))
+            args = tuple(_unwrapped(one) for one in args)
+            options = {key: _unwrapped(one) for key, one in options.items()}
+            return _wrapped(member(*args, **options))
 
         async def call_there(*args: Any, **options: Any) -> Any:
             return await _call(lambda: call(*args, **options))

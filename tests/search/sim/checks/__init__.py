@@ -180,7 +180,7 @@ class Checker:
         """The run has ended."""
 
 
-_MOMENTS = [
+_HOOKS = [
     name
     for name, value in vars(Checker).items()
     if callable(value) and not name.startswith("_") and name != "fail"
@@ -203,9 +203,9 @@ class Checks:
                 for checker in self.checkers
                 if getattr(type(checker), name) is not getattr(Checker, name)
             ]
-            for name in _MOMENTS
+            for name in _HOOKS
         }
-        for name in _MOMENTS:
+        for name in _HOOKS:
             if name not in vars(Checks):
                 setattr(self, name, self._dispatcher(self._wanted[name]))
 
@@ -215,8 +215,8 @@ class Checks:
             return wanted[0]
 
         def dispatch(*args: Any) -> None:
-            for tell in wanted:
-                tell(*args)
+            for hook in wanted:
+                hook(*args)
 
         return dispatch
 
@@ -228,25 +228,25 @@ class Checks:
     # much.
 
     def turned(self, member: Member) -> None:
-        for tell in self._wanted["turned"]:
-            tell(member)
+        for hook in self._wanted["turned"]:
+            hook(member)
 
     def heard(self, member: Member, message: Message, now: float) -> None:
-        for tell in self._wanted["heard"]:
-            tell(member, message, now)
+        for hook in self._wanted["heard"]:
+            hook(member, message, now)
 
     def ready(self, member: Member, ready: Ready) -> None:
-        for tell in self._wanted["ready"]:
-            tell(member, ready)
+        for hook in self._wanted["ready"]:
+            hook(member, ready)
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:
-        for tell in self._wanted["applied"]:
-            tell(member, batch, applied)
+        for hook in self._wanted["applied"]:
+            hook(member, batch, applied)
         if batch.last_index > self.step_index:
             step = self._step(member.multiplexer, batch, applied)
             self.step_index = batch.last_index
-            for tell in self._wanted["step"]:
-                tell(step)
+            for hook in self._wanted["step"]:
+                hook(step)
 
     def _step(self, multiplexer: Multiplexer, batch: Batch, applied: Applied) -> Step:
         operations: dict[tuple[int, int], list[Any]] = {}
