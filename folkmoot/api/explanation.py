@@ -34,7 +34,7 @@ _LEASE_ENDS = {
 }
 _OF_SCHEDULES = {"granted": "started a run", "released": "ended its run"}
 _OF_QUEUES = ("returned", "dead-lettered", "retried", "discarded")
-_LATELY = 0.7
+_HEALTHY_SILENCE = 0.7
 """The fraction of the session timeout that separates a normal close from an abandoned session.
 
 A healthy client is never silent for this long. A client that gives up its session has been.
@@ -93,7 +93,7 @@ class LostSession:
             return _LEASE_ENDS.get(self.why, f"{expired} (its TTL is {self.timeout:.10g} s)")
         # A client that had to give up its session also closes it, once it can reconnect. A normal
         # close differs in that the servers had heard from the client recently.
-        if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
+        if self.why == "closed" and own is None and silent_s < self.timeout * _HEALTHY_SILENCE:
             return "it closed its session, which released all its grants"
         if self.why == "unread":
             return "it did not consume its events, so the servers ended its session"

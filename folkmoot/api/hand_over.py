@@ -68,16 +68,16 @@ class HandOver:
         """Stop the code under the grants, offer them, and return the offer."""
         if any(client.enclosing_grants() for client in self._clients):
             raise UsageError("hand_over() waits for all lock blocks to end: call it outside them")
-        self._check_alone()
+        self._check_not_leaving()
         for client in self._clients:
             await client.wait_ready(self._timeout_s)
-        self._check_alone()
+        self._check_not_leaving()
         sessions = {client: client.session_id for client in self._clients}
         self._pause = Pause(self._clients, HAND_OVER)
         try:
             await self._stop_holders()
         except BaseException:
-            self._stay()
+            self._abort_before_offer()
             raise
         first, *others = self._clients
         holding = {one.client for one in self._stopped() if one.kind.outlives_its_client}
@@ -100,7 +100,7 @@ class HandOver:
         else:
             await self._give_up()
 
-    def _check_alone(self) -> None:
+    def _check_not_leaving(self) -> None:
         if any(client.leaving is not None for client in self._clients):
             raise UsageError("close() or another hand_over() is in progress: wait for it to end")
 
@@ -135,7 +135,7 @@ class HandOver:
             raise SessionExpired("nothing is handed over: the session was lost, with all it held")
         return f"{session_id}-{secret.hex()}"
 
-    def _stay(self) -> None:
+    def _abort_before_offer(self) -> None:
         """Continue without an offer, and release the grants whose holders were stopped."""
         for client in self._clients:
             client.leaving = None

@@ -46,7 +46,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 _OWNERS = (Proxy, Grant, ResourceHandle, Delivery, Consumer)
 """The classes whose methods can be passed to `Transaction.do`."""
-_UNCHANGING = frozenset({type(None), bool, int, float, str, bytes})
+_IMMUTABLE_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Outcome(Generic[R]):
@@ -97,7 +97,7 @@ def _finish(begun: _Begun) -> Generator[Any, None, None]:
             outcome._error = error  # noqa: SLF001 - of this module
 
 
-class _Later(Waiter[Any]):
+class _DeferredWaiter(Waiter[Any]):
     """A waiter that first yields to the transaction instead of the event loop.
 
     The transaction resumes it once the response has arrived.
@@ -191,9 +191,9 @@ class Transaction:
         if isinstance(owner, Grant) and operation == owner.release:
             release = partial(release_in_transaction, self._client, claim_of(owner))
             return self._add((Outcome(method, args), release, (), {}))
-        given = tuple(map(_as_it_is_now, args))
+        given = tuple(map(_copy_argument, args))
         how = {
-            name: one if name == "fence" else _as_it_is_now(one) for name, one in options.items()
+            name: one if name == "fence" else _copy_argument(one) for name, one in options.items()
         }
         return self._add((Outcome(method, given), operation, given, how))
 
@@ -284,7 +284,7 @@ class Transaction:
         """Send the operations once. Return their commands and the position of a rejected one."""
         begun: _Begun = []
         try:
-            with CommandCollector(self._client, _Later) as together, comparisons:
+            with CommandCollector(self._client, _DeferredWaiter) as together, comparisons:
                 for outcome, operation, args, options in self._steps:
                     comparisons.position = len(begun)
                     rest = operation(*args, **options)
@@ -314,19 +314,19 @@ class Transaction:
         return together.calls, refused
 
 
-def _as_it_is_now(argument: Any) -> object:
+def _copy_argument(argument: Any) -> object:
     """Copy an argument if possible, since the caller may change it before the block ends."""
-    if type(argument) in _UNCHANGING or isinstance(argument, _OWNERS):
+    if type(argument) in _IMMUTABLE_TYPES or isinstance(argument, _OWNERS):
         return argument
     if isinstance(argument, Iterator | MappingView):
-        return [*map(_as_it_is_now, cast("Iterator[object]", argument))]
+        return [*map(_copy_argument, cast("Iterator[object]", argument))]
     try:
         return copy.deepcopy(argument)
     # The value may have a field that cannot be copied, such as a thread lock, but that its codec
     # does not encode.
     except Exception:  # noqa: BLE001
         if isinstance(argument, Mapping):
-            return {key: _as_it_is_now(value) for key, value in argument.items()}
+            return {key: _copy_argument(value) for key, value in argument.items()}
         return argument
 
 

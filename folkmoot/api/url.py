@@ -33,7 +33,7 @@ URL_VARIABLE = "FOLKMOOT_URL"
 DEFAULT_PORT = 7400
 """The client port that is used if an address has none."""
 
-_SLIP_CHARACTERS_MAX = 1000
+_ADVISED_URL_LENGTH_MAX = 1000
 _SERVERS = f"write {SCHEME}HOST:PORT,HOST:PORT"
 _ACCEPTED = (
     f"{_SERVERS} for a cluster, ./NAME or a Path for the directory of one "
@@ -153,7 +153,7 @@ def addresses_of(url: str) -> list[str]:
     if url.startswith(SECURE_SCHEME):
         url = SCHEME + url.removeprefix(SECURE_SCHEME)
     if not url.startswith(SCHEME):
-        right = _servers_in(url) or (
+        right = _server_advice(url) or (
             f"{_SERVERS} in --url or FOLKMOOT_URL; `folkmoot up` starts a cluster here, and "
             f"{SHARED}PATH opens a directory"
         )
@@ -161,13 +161,13 @@ def addresses_of(url: str) -> list[str]:
     found = []
     parts = url.removeprefix(SCHEME).rstrip("/").split(",")
     if url.split() != [url] or not all(parts):
-        raise UsageError(f"{url!r}: {_servers_in(url) or _SERVERS}")
+        raise UsageError(f"{url!r}: {_server_advice(url) or _SERVERS}")
     for part in parts:
         has_port = ":" in part and not part.endswith("]")
         try:
             host, port = parse_address(part if has_port else f"{part}:{DEFAULT_PORT}")
         except ConfigError as error:
-            raise UsageError(f"{url!r}: {_servers_in(url) or error}") from None
+            raise UsageError(f"{url!r}: {_server_advice(url) or error}") from None
         if not _HOST.fullmatch(host):
             raise UsageError(f"{url!r}: {host!r} is not a valid host; {_SERVERS}")
         if port == 0:
@@ -193,12 +193,12 @@ def _instead(url: str) -> str:
         return f"write {SHARED + slip[1]!r}"
     if re.match(r"rediss?://", url):
         return f"Folkmoot cannot use a Redis server; {_ACCEPTED}"
-    return _servers_in(url) or _ACCEPTED
+    return _server_advice(url) or _ACCEPTED
 
 
-def _servers_in(url: str) -> str:
+def _server_advice(url: str) -> str:
     """Return advice with the server URL that a mistyped one probably means, or "" if none fits."""
-    if len(url) > _SLIP_CHARACTERS_MAX:
+    if len(url) > _ADVISED_URL_LENGTH_MAX:
         return ""
     listed = re.split(r"[\s,;]+", url.strip().strip(","))
     parts = [_OTHER_SCHEME.sub("", part, count=1).strip("/") for part in listed]

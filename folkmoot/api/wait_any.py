@@ -46,7 +46,7 @@ Wait = Callable[..., Any]
 
 
 @lazy_attrs.frozen
-class _Way:
+class _Alternative:
     """One alternative of `wait_any`: a proxy and the method with which to wait on it."""
 
     proxy: Proxy
@@ -55,7 +55,7 @@ class _Way:
     """A final step that runs only for the winner, such as the acknowledgement in `Queue.get`."""
 
     @classmethod
-    def to(cls, what: Proxy | Wait, client: Client) -> _Way:
+    def to(cls, what: Proxy | Wait, client: Client) -> _Alternative:
         """Resolve an argument of `wait_any`. Raises UsageError if it cannot be waited for."""
         function: Any = what.func if isinstance(what, partial) else what
         proxy = what if isinstance(what, Proxy) else getattr(function, "__self__", None)
@@ -87,7 +87,7 @@ class _Way:
         return cls(proxy, wait)
 
 
-def _check_apart(ways: Sequence[_Way]) -> None:
+def _check_distinct(ways: Sequence[_Alternative]) -> None:
     """Raise UsageError if two alternatives claim one resource, since one would block the other."""
     claimed = [way.proxy for way in ways if hasattr(way.proxy, "_words")]
     counts = Counter((type(proxy), proxy.name) for proxy in claimed)
@@ -148,10 +148,10 @@ async def wait_any(
     client: Client, what: Sequence[Proxy | Wait], timeout: Duration | None
 ) -> tuple[int, Any]:
     """Wait for the first alternative in `what`, and return its position and result."""
-    ways = [_Way.to(one, client) for one in what]
+    ways = [_Alternative.to(one, client) for one in what]
     if not ways:
         raise UsageError("wait_any(): there is nothing to wait for")
-    _check_apart(ways)
+    _check_distinct(ways)
     left, wait = Deadline(timeout), timeout
     while True:
         try:
@@ -165,7 +165,7 @@ async def wait_any(
 
 
 async def _choose(
-    client: Client, ways: Sequence[_Way], timeout: Duration | None
+    client: Client, ways: Sequence[_Alternative], timeout: Duration | None
 ) -> tuple[int, Any] | None:
     """Race the alternatives once. Return the winner's position and result, or None on timeout."""
     if len(client.open_choices) >= CHOICES_MAX:

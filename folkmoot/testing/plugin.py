@@ -241,7 +241,7 @@ def _cluster_fixture(names: Collection[str]) -> str | None:
     return next((name for name in _CLUSTER_FIXTURES if name in names), None)
 
 
-_ENDS_LATER = pytest.StashKey[bool]()
+_CLOSED_BY_FIXTURE = pytest.StashKey[bool]()
 """Set on a test whose cluster is closed after an async fixture's teardown, not after the test."""
 
 
@@ -274,8 +274,8 @@ def pytest_fixture_setup(
         cluster: Any = options[name]
         await _start(cluster)
         # The first fixture to be set up is torn down last, so it closes the cluster.
-        is_first = _ENDS_LATER not in request.node.stash
-        request.node.stash[_ENDS_LATER] = True
+        is_first = _CLOSED_BY_FIXTURE not in request.node.stash
+        request.node.stash[_CLOSED_BY_FIXTURE] = True
         try:
             async for value in function(*args, **options):
                 yield value
@@ -301,7 +301,7 @@ def _within_cluster(item: pytest.Function, name: str) -> Any:
         try:
             await test(*args, **options)
         finally:
-            if not item.stash.get(_ENDS_LATER, False):
+            if not item.stash.get(_CLOSED_BY_FIXTURE, False):
                 await cluster.close()
 
     return run

@@ -197,7 +197,7 @@ class Simulation:
         """A seeded random generator for the test's own choices."""
         self.story: list[str] = []
         self.processes: list[Process[Any]] = []
-        self._chance = Random(f"chance {seed}")
+        self._rng = Random(f"chance {seed}")
         self._run_id = secrets.token_bytes(8)
         self._members = tuple(
             Member(
@@ -233,7 +233,7 @@ class Simulation:
         self._loop = loop
         self._context = copy_context()
         self._begun_s = loop.time()
-        self._network = Network(self._chance)
+        self._network = Network(self._rng)
         self._token = SURROUNDINGS.set(self._surroundings("the test"))
         for member in self._members:
             self._start_server(member.node_id)
@@ -329,7 +329,7 @@ class Simulation:
 
     def _surroundings(self, host: str) -> Surroundings:
         return Surroundings(
-            lambda: MemoryTransport(self._network, host), self._chance, run_id=self._run_id
+            lambda: MemoryTransport(self._network, host), self._rng, run_id=self._run_id
         )
 
     async def sleep(self, seconds: float) -> None:
@@ -505,7 +505,7 @@ class Simulation:
         victim. Pauses are triggered by a count of task steps, not by time: a process mostly waits,
         so a random instant would rarely fall inside a critical section.
         """
-        chance = self._chance
+        chance = self._rng
         while self._loop.time() < until:
             await asyncio.sleep(chance.uniform(*CALM_S))
             running = [one for one in self.processes if one.is_running]
@@ -516,16 +516,16 @@ class Simulation:
             if what < 0.6:
                 if chance.random() < 0.7:  # usually pause until the session has expired
                     seconds = max(seconds, chance.uniform(1.3, 3) * SESSION_S)
-                await self._stop_in_its_steps(victim, seconds)
+                await self._pause_at_random_step(victim, seconds)
             elif what < 0.8:
                 self.partition(victim, seconds=seconds)
             else:
                 self.kill_leader(back_after=seconds)
             await asyncio.sleep(seconds)
 
-    async def _stop_in_its_steps(self, victim: Process[Any], seconds: float) -> None:
+    async def _pause_at_random_step(self, victim: Process[Any], seconds: float) -> None:
         """Pause a process after a random number of steps, usually counted inside grant blocks."""
-        chance, is_stopped = self._chance, False
+        chance, is_stopped = self._rng, False
         clients = victim.clients if chance.random() < 0.8 else []
 
         def stop() -> None:

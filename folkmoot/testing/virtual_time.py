@@ -36,13 +36,13 @@ _STALLED_S = 2.0
 """How long, in real time, a loop without timers waits for I/O before it reports a deadlock."""
 _COLLECT_S = 10.0
 """The interval between garbage collections, in virtual time."""
-_TURN_S = 1e-5
+_ITERATION_S = 1e-5
 """The virtual time that one loop iteration takes, so that a busy-polling task sees time pass."""
 _PATIENCE_S = 0.5
 """How long, in real time, busy threads can keep the virtual clock from jumping to the next
 timer.
 """
-_THREADS_S = 0.001
+_THREAD_POLL_S = 0.001
 """The polling interval, in real time, while the loop waits for threads."""
 ENDS_WITHIN_S = 60.0
 """The virtual time that cancelled tasks are given to end."""
@@ -341,12 +341,12 @@ class _Selector(selectors.DefaultSelector):
         if found:
             self._waiting_since_s = None  # a thread has woken the loop
         if found or (timeout is not None and timeout <= 0):
-            self._loop.jump(_TURN_S)
+            self._loop.jump(_ITERATION_S)
             return found
         if self._loop.waits_for_threads():
             now_s = time.monotonic()
             since_s = self._waiting_since_s = self._waiting_since_s or now_s
-            found = super().select(_THREADS_S)
+            found = super().select(_THREAD_POLL_S)
             if found or timeout is None or now_s - since_s < _PATIENCE_S:
                 return found
             # The thread may be waiting for a task that is waiting for a timer, so let time advance.

@@ -133,7 +133,7 @@ class Seat:
         try:
             while True:
                 if not group.is_open:
-                    await self._stand_back()
+                    await self._wait_until_allowed()
                 if (task := await self._receive()) is not None and await self._keep(task):
                     del group.taking[self]
                     group.running[self], self._started_at = None, self._client.now()
@@ -152,7 +152,7 @@ class Seat:
     def _is_overdue(self) -> bool:
         return self._client.now() - self._started_at >= self.patience_s
 
-    async def _stand_back(self) -> None:
+    async def _wait_until_allowed(self) -> None:
         """Wait without a job until all seats may start jobs, or this seat may run one alone."""
         group = self._group
         await self._loop.confirm()

@@ -526,9 +526,9 @@ class Consumer(Generic[V]):
         self._auto_ack = auto_ack
         self._claim: Claim | None = None
         self._asking = Asking()
-        self._is_left = False
+        self._is_closed = False
         self._task: object = None
-        self._was_there = False
+        self._cursor_existed = False
         """Whether the cursor is known to have existed. If it is missing later, it was deleted."""
         self._read = 0  # the last revision returned to the application
         self._done = 0  # the last revision that may be acknowledged automatically
@@ -554,8 +554,8 @@ class Consumer(Generic[V]):
         blocks = self._resource.client.guarding
         if any(self._is_same_cursor(other) for other in blocks.enclosing()):
             raise reentry_error(f"the cursor {self._name!r} of {self._resource.name!r}")
-        await self._claim_unless_left()
-        if self._is_left:
+        await self._claim_unless_closed()
+        if self._is_closed:
             raise ClosedError(f"{self!r} was closed while it waited for the cursor")
         try:
             await self._reader.__aenter__()
@@ -567,7 +567,7 @@ class Consumer(Generic[V]):
         return self
 
     def _is_same_cursor(self, other: object) -> bool:
-        if not isinstance(other, Consumer) or other._is_left:  # noqa: SLF001
+        if not isinstance(other, Consumer) or other._is_closed:  # noqa: SLF001
             return False
         return other._resource is self._resource and other._name == self._name  # noqa: SLF001
 
@@ -592,10 +592,10 @@ class Consumer(Generic[V]):
             self._done = self._read
             if not (self._is_acknowledging() and self._reader.is_ready):
                 self._send_acknowledgement()
-        while not self._is_left:
+        while not self._is_closed:
             claim = self._held()
             if claim.loss() is not None:
-                await self._claim_unless_left()
+                await self._claim_unless_closed()
                 continue
             with anyio.CancelScope() as scope:
                 guard = Guard(claim, scope.cancel)
@@ -642,11 +642,11 @@ class Consumer(Generic[V]):
             raise UsageError(f"{self!r} is not entered: use `async with ... as messages`")
         return self._claim
 
-    async def _claim_unless_left(self) -> None:
+    async def _claim_unless_closed(self) -> None:
         """Wait to acquire the cursor, but stop if another task closes this consumer."""
         with self._asking.until_closed():
             await self._take_cursor()
-        if self._is_left:
+        if self._is_closed:
             await self._leave()  # release a grant that arrived just as the consumer was closed
 
     async def _take_cursor(self) -> None:
@@ -693,7 +693,10 @@ class Consumer(Generic[V]):
     async def _ask(self) -> Claim:
         resource, name, since = self._resource, self._name, self._since
         with suppress(BadCommand):  # the server may be of an older release
-            if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
+            if (
+                self._cursor_existed
+                and not (await resource.query(TopicMachine.has_cursor, name))[0]
+            ):
                 raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
         claim = Claim(resource, _WORDS, cursor=name)
         request = claim.key
@@ -714,7 +717,7 @@ class Consumer(Generic[V]):
             except (ConditionFailed, BadCommand):
                 raise full from None
         finally:
-            self._was_there |= claim.answer is not None
+            self._cursor_existed |= claim.answer is not None
         return claim
 
     def _is_acknowledging(self) -> bool:
@@ -734,7 +737,7 @@ class Consumer(Generic[V]):
             self._acknowledged = self._done
 
     async def _leave(self) -> None:
-        claim, self._is_left = self._claim, True
+        claim, self._is_closed = self._claim, True
         self._reader.close()
         self._asking.close()
         self._resource.client.guarding.discard(self._task, self)
