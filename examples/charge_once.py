@@ -84,10 +84,10 @@ async def wake_up_late(cluster: folkmoot.Cluster, bank: Bank) -> None:
     lock = cluster.lock("invoice/2025-001")
     old = await lock.acquire()
     await lock.break_lock()  # as if our session had expired meanwhile
-    async with lock as held:
+    async with lock.hold(timeout=30) as held:
         await bank.find("2025-001", token=held.token)
     try:
-        await bank.charge("2025-001", 120, "a late one", token=old.token)
+        await bank.charge("2025-001", 120, "stale worker", token=old.token)
     except StaleToken as error:
         print(f"the bank refused: {error}")
     try:

@@ -1,7 +1,6 @@
 """FastAPI: one cluster per worker, opened with the application.
 
-folkmoot up
-FOLKMOOT_URL=folkmoot://127.0.0.1:7400 uvicorn --workers 3 examples.fastapi_app:app
+FOLKMOOT_URL=shared://./data uvicorn --workers 3 examples.fastapi_app:app
 curl -X POST localhost:8000/visits
 """
 

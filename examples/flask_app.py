@@ -1,11 +1,10 @@
-"""Flask: charge each invoice once, with any number of workers and hosts.
+"""Flask: charge each invoice once, with any number of workers.
 
-    folkmoot up
-    FOLKMOOT_URL=folkmoot://127.0.0.1:7400 gunicorn --preload --workers 3 examples.flask_app:app
+    FOLKMOOT_URL=shared://./data gunicorn --preload --workers 3 examples.flask_app:app
     curl -X POST localhost:8000/invoices/4711/charge
 
 The cluster is opened at import and shared by all threads. It connects on first use, and each forked
-worker gets a separate session.
+worker gets a separate session. For several hosts, set FOLKMOOT_URL to a cluster's servers.
 """
 
 from typing import Any

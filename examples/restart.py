@@ -38,10 +38,10 @@ async def main() -> None:
 
 async def write(offer: str) -> None:
     """Save the offer atomically. It is a secret, so only the file's owner may read it."""
-    beside = OFFER.with_name(f"{OFFER.name}.new")
-    await beside.touch(mode=0o600)
-    await beside.write_text(offer)
-    await beside.replace(OFFER)
+    temporary = OFFER.with_name(f"{OFFER.name}.new")
+    await temporary.touch(mode=0o600)
+    await temporary.write_text(offer)
+    await temporary.replace(OFFER)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,8 @@ With FOLKMOOT_URL set, you can also run one worker per terminal, and stop or kil
 leadership is lost, it cancels the call and campaigns again, so the function need not check that it
 still leads. The function passes `fence=term` with each write, so the cluster rejects the write once
 the term has ended, even if this process has not noticed yet.
+
+A program that has other work, such as a web server, should use `campaign()` instead.
 """
 
 import sys
@@ -45,12 +47,12 @@ async def three_workers() -> None:
         async with election.watch() as changes:
             for name in ("worker-1", "worker-2", "worker-3"):
                 tasks.start_soon(worker, cluster, name)
-            reigns = 0
+            terms = 0
             async for change in changes:
                 if not isinstance(change, Elected):
                     continue
-                reigns += 1
-                if reigns == 3:
+                terms += 1
+                if terms == 3:
                     break
                 await anyio.sleep(0.25)
                 waiting = await election.candidates()

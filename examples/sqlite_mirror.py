@@ -1,7 +1,6 @@
 """Mirror a map into SQLite, applying each change exactly once even if the process is killed.
 
-    folkmoot up
-    export FOLKMOOT_URL=folkmoot://127.0.0.1:7400
+    export FOLKMOOT_URL=shared://./data
     python examples/sqlite_mirror.py mirror.db      then: folkmoot set prices tea 4
 
 The position is stored in the same SQL transaction as the changes. `batches()` never splits a write,

@@ -54,12 +54,12 @@ async def withdraw(bank: Bank, is_fenced: bool) -> None:
     async with folkmoot.open() as cluster:
         for _ in range(10):
             try:
-                async with cluster.lock("account") as held:
+                async with cluster.lock("account").hold() as held:
                     token = held.token if is_fenced else 0
                     balance = await bank.read(token)
                     await bank.write(balance - 1, token)
             except (folkmoot.FolkmootError, StaleToken) as error:
-                print(f"not this time: {error!r}")
+                print(f"withdrawal failed: {error!r}")
             await asyncio.sleep(1)
 
 
