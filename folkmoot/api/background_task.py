@@ -82,7 +82,7 @@ class BackgroundTask:
         if self._ended.is_set():
             return
         if self._loop is not _running_loop():
-            raise UsageError("this was started in another event loop: it has to end there")
+            raise UsageError("the cluster was started in another event loop: close it in that loop")
         # A callback may close its own cluster, which cancels the callback and waits for it. A
         # shield would turn that into a deadlock.
         with anyio.CancelScope(shield=not IN_CALLBACK.get()):
