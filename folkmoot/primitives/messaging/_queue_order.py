@@ -56,7 +56,13 @@ class Item:
 
 
 class QueueOrder:
-    """Tracks which items are ready for delivery, and in which order."""
+    """Tracks which items are ready for delivery, and in which order.
+
+    - `_ready` holds the rank of each free item that has no key or is the oldest with its key.
+    - `_oldest` and `_youngest` hold the two ends of each key's linked list of items.
+    - `_by_age` holds the due time and ID of each free item. For each key with several items,
+      `_behind` holds the number of items after the first.
+    """
 
     def __init__(self) -> None:
         self._ready: SortedKeys[Rank] = SortedKeys()

@@ -177,7 +177,12 @@ _DEAD_LETTERS = LevelRule(OPERATOR_LEVEL, "the dead_letters setting", is_used_by
 
 
 class QueueMachine(ConfigurableMachine):
-    """The replicated state of one queue."""
+    """The replicated state of one queue.
+
+    - No request waits while a job is deliverable, unless DELIVERED_MAX jobs are in progress.
+    - `_delivered` maps each delivery's token to `(session, request, job ID)`. `_takers` is its
+      inverse, and maps the session and request to the token.
+    """
 
     type_name = "queue"
     type_version = 3
@@ -709,6 +714,8 @@ class QueueMachine(ConfigurableMachine):
     def _stored(self, table: Mapping[int, object], ids: list[int]) -> object:
         """Return a table as `[id, value]` pairs, or as two encoded columns if the queue has more
         than DEAD_MAX dead letters.
+
+        Encoding and validating that many pairs would pause the server for an election timeout.
         """
         if len(self._dead) <= DEAD_MAX:
             return [[one, table[one]] for one in ids]
