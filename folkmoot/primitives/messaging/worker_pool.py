@@ -81,7 +81,11 @@ class JobExited(Exception):
 
 
 class Pool(Loop):
-    """Supervises one worker: starts a slot per concurrent job, and enforces the time limits."""
+    """Supervises one worker: starts a slot per concurrent job, and enforces the time limits.
+
+    `source` is the application's queue or schedule, and `owner` is the client or blocking cluster
+    that closes the pool.
+    """
 
     def __init__(self, source: object, owner: object, limits: Limits, new_slot: NewSlot) -> None:
         super().__init__(f"the worker of {source!r}")
