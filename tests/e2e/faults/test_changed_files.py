@@ -228,6 +228,15 @@ def test_a_removed_snapshot_file_is_reported_and_still_saved(monkeypatch):
 
 
 @pytest.mark.slow
+def test_a_server_that_stops_without_its_snapshot_saves_its_data():
+    with sole_server() as (cluster, _):
+        shutil.rmtree("data/prefix")
+        assert cluster.counter("n").add() == 1
+    with folkmoot.sync.open(newest("saved-*")) as cluster:
+        assert (dict(cluster.map("plans").items()), cluster.counter("n").get()) == (PLANS, 1)
+
+
+@pytest.mark.slow
 @pytest.mark.rotating
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_the_report_ends_when_the_file_is_intact_again(is_compacted, monkeypatch):

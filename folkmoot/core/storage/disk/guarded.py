@@ -7,7 +7,8 @@ only copy, so it continues with its files in memory: clients can still open sess
 a backup, while `core/replica/lost_log.py` refuses their writes. When it stops, it copies the files
 into a new subdirectory, in case nobody has saved them.
 
-A missing or changed snapshot file is only reported, because the log still stores new writes.
+A missing or changed snapshot file is reported, but writes continue, because the log still stores
+them. The next start would fail, so a sole server that stops makes the same copy.
 """
 
 from __future__ import annotations
@@ -108,11 +109,17 @@ class GuardedFiles:
         self.changed, self._scan_at = self._watch.changes(), time.monotonic() + SCAN_S
         if name := max((one for one in self.changed if self._watch.files[one].is_log), default=""):
             loss = f"{name} was {self.changed[name]} while the server was using it"
-            if self.is_alone is not None and self.is_alone():
-                self._in_memory = OverlayFiles(cast("Files", self._originals), MemoryFiles())
+            self._in_memory = self._overlay_if_alone()
+            if self._in_memory is not None:
                 log.error("%s: %s", self._root, describe_loss(loss))
                 self.on_loss()
             self.loss, self._lost_at = loss, time.monotonic()
+
+    def _overlay_if_alone(self) -> OverlayFiles | None:
+        """Return a sole server's original files, with any later changes kept in memory."""
+        if self.is_alone is None or not self.is_alone():
+            return None
+        return OverlayFiles(cast("Files", self._originals), MemoryFiles())
 
     def _run(self, operation: str, *arguments: object) -> Any:
         """Perform an operation on the directory or, once the log is lost, in memory."""
@@ -285,11 +292,13 @@ class GuardedFiles:
         return cast("int", self._run("free_bytes"))
 
     def close(self) -> None:
-        """Save the files if the log is lost. Then close them, and release the lock."""
+        """Save a sole server's files if any was removed or replaced. Then close them and unlock."""
         self.scan()
         try:
             with self._mutex:
                 in_memory, self._in_memory = self._in_memory, None
+                if self.changed and not self.loss:  # only snapshot files have changed
+                    in_memory = self._overlay_if_alone()
                 is_complete = "overwritten" not in self.changed.values()
                 if in_memory is not None and is_complete and self.is_in_place():
                     _save(in_memory, self._root)
