@@ -226,9 +226,11 @@ class ReplayCheck:
         return name, type_name, f"{type_name} {name!r} (context.version {version})"
 
     def _refusal(self, index: int, text: str) -> ReplayMismatch:
+        types = ", ".join(sorted(self._changes))
+        is_constant = all(parts == {CONSTANTS} for parts in self._changes.values())
+        cause = f"A constant that {types} uses" if is_constant else f"The code of {types}"
         error = ReplayMismatch(
-            f"{text}. The code of {', '.join(sorted(self._changes))} has changed. Nothing is lost: "
-            f"{_CORRECT_IT}. {self._to_accept}"
+            f"{text}. {cause} has changed. Nothing is lost: {_CORRECT_IT}. {self._to_accept}"
         )
         error.index = index
         return error

@@ -6,8 +6,11 @@ classes and modules. It depends on no path, and has three parts:
 * The source files of all that code, and of the modules that those files import directly.
 * The loaded bytecode, because a class may have no source file, or the file may have been replaced
   since the import. This part is named after the interpreter, and is comparable only within it.
-* The constants in modules and classes that the code uses. These can come from the environment, but
-  also from a clock, so they are weaker evidence of a change than the other parts.
+* The constants in modules and classes that the code uses. These can come from files that the first
+  part does not cover. Their origin is unknown, so they are weaker evidence than the other parts.
+
+A value is left out if the source shows that it is computed, as in `STARTED = time.time()`. Such a
+value can differ in every process although the code is unchanged.
 """
 
 from __future__ import annotations
@@ -28,16 +31,25 @@ Fingerprint = Mapping[str, bytes]
 
 CONSTANTS = "constants"
 _BYTECODE = f"{sys.implementation.name} {sys.hexversion:x} {sys.flags.optimize}"
+_COMPUTED = "()"
+"""Stands for the result of a call or a subscript among the inputs of an assignment."""
 _SCALARS = frozenset({bool, float, str, bytes, type(None)})
 
 
 def fingerprint_of(kind: type) -> Fingerprint:
     """Return the fingerprint of a machine class."""
     code = _ReachableCode(kind)
+    files = {name: path for module in code.modules for name, path in _source_files(module)}
+    sources = {name: _read(path) for name, path in files.items()}
+    computed = _computed_names(sources[name] for name in files if code.is_own(name, files[name]))
+
+    def fixed(values: Iterable[tuple[str, str]]) -> list[str]:
+        return [f"{name}={text}" for name, text in values if name not in computed]
+
     return {
-        "source": _hash(text for module in code.modules for text in _source_hashes(module)),
-        _BYTECODE: _hash(code.definitions),
-        CONSTANTS: _hash(code.constants),
+        "source": _hash(hashlib.sha256(data).hexdigest() for data in sources.values() if data),
+        _BYTECODE: _hash(code.definitions + fixed(code.closure_values)),
+        CONSTANTS: _hash(fixed(code.constants)),
     }
 
 
@@ -52,7 +64,9 @@ class _ReachableCode:
     def __init__(self, kind: type) -> None:
         self.modules: set[ModuleType] = set()
         self.definitions: list[str] = []
-        self.constants: list[str] = []
+        self.closure_values: list[tuple[str, str]] = []
+        self.constants: list[tuple[str, str]] = []
+        """Names and their values as text. A function's defaults have the function's name."""
         self._packages = {base.__module__.partition(".")[0] for base in kind.__mro__}
         self._pending: list[Any] = [kind]
         seen = set()
@@ -61,6 +75,10 @@ class _ReachableCode:
             if id(value) not in seen:
                 seen.add(id(value))
                 self._visit(value)
+
+    def is_own(self, module: str, path: str | None) -> bool:
+        """Whether a module is in one of the machine's packages, or is not an installed library."""
+        return module.partition(".")[0] in self._packages or "-packages" not in str(path)
 
     def _visit(self, value: Any) -> None:
         kind = type(value)  # `isinstance` would evaluate a lazy proxy, such as Django's settings
@@ -86,12 +104,12 @@ class _ReachableCode:
             names.update(code.co_names)
             literals = [_text(one) for one in code.co_consts]
             self.definitions.append(f"{code.co_qualname}{code.co_code!r}{code.co_names}{literals}")
-        self.constants.append(function.__qualname__ + _text(function.__defaults__))
+        self.constants.append((function.__code__.co_name, _text(function.__defaults__)))
         for name, cell in zip(
             function.__code__.co_freevars, function.__closure__ or (), strict=True
         ):
             with suppress(ValueError):  # the variable is not assigned yet
-                self.definitions.append(f"{name}={_text(cell.cell_contents)}")
+                self.closure_values.append((name, _text(cell.cell_contents)))
                 self._pending.append(cell.cell_contents)
         self._follow(function.__globals__, names)
 
@@ -105,7 +123,7 @@ class _ReachableCode:
             elif not (text := _text(value)):
                 self._pending.append(value)
             elif not name.startswith("__"):
-                self.constants.append(f"{name}={text}")
+                self.constants.append((name, text))
 
     def _enter(self, name: object) -> bool:
         """Return whether a module is the application's rather than a library's, and note it."""
@@ -113,8 +131,7 @@ class _ReachableCode:
             return False
         module = sys.modules.get(name)
         if module is not None:
-            is_installed = "-packages" in str(getattr(module, "__file__", ""))
-            if is_installed and name.partition(".")[0] not in self._packages:
+            if not self.is_own(name, getattr(module, "__file__", None)):
                 return False
             self.modules.add(module)
         return True
@@ -146,18 +163,64 @@ def _hash(texts: Iterable[str]) -> bytes:
     return hashlib.sha256(ascii(sorted({*texts})).encode()).digest()[:8]
 
 
-def _source_hashes(module: ModuleType) -> Iterator[str]:
-    """Hash the file of a module, and those of the modules that it imports."""
-    source = _read(getattr(module, "__file__", None))
-    imported = _imports(source, getattr(module, "__package__", None))
-    for data in (source, *(_read(_locate(name)) for name in imported)):
-        if data:
-            yield hashlib.sha256(data).hexdigest()
+def _source_files(module: ModuleType) -> Iterator[tuple[str, str]]:
+    """Yield the name and path of a module, and those of the modules that it imports."""
+    if path := getattr(module, "__file__", None):
+        yield module.__name__, path
+        for name in _imports(_read(path), getattr(module, "__package__", None)):
+            if imported := _locate(name):
+                yield name, imported
 
 
-def _read(path: str | None) -> bytes:
+def _computed_names(sources: Iterable[bytes]) -> set[str]:
+    """Return the names whose values depend on a call or a subscript, also through other names.
+
+    Scopes are ignored. If that includes a name wrongly, the hash of the source still shows an edit.
+    """
+    assignments = [one for source in sources for one in _assignments(source)]
+    computed: set[str] = set()
+    found = {_COMPUTED}
+    while found:
+        computed |= found
+        found = {name for name, inputs in assignments if inputs & found} - computed
+    return computed
+
+
+@lru_cache(maxsize=16)
+def _assignments(source: bytes) -> list[tuple[str, set[str]]]:
+    """Return each name that a file assigns, with the names that its value is made from."""
+    found: list[tuple[str, set[str]]] = []
+    with suppress(SyntaxError, ValueError):
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Assign | ast.AnnAssign) and node.value:
+                targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+                found += [
+                    (one.id, _inputs(node.value))
+                    for target in targets
+                    for one in ast.walk(target)
+                    if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)
+                ]
+            elif isinstance(node, ast.FunctionDef):
+                found += [(node.name, _inputs(one)) for one in node.args.defaults]
+            elif isinstance(node, ast.alias) and node.asname:
+                found.append((node.asname, {node.name}))
+    return found
+
+
+def _inputs(expression: ast.expr) -> set[str]:
+    """Return the names and attributes that an expression reads, or only _COMPUTED."""
+    names = set()
+    for node in ast.walk(expression):
+        if isinstance(node, ast.Call | ast.Subscript):
+            return {_COMPUTED}
+        if isinstance(node, ast.Name | ast.Attribute):
+            names.add(node.id if isinstance(node, ast.Name) else node.attr)
+    return names
+
+
+def _read(path: str) -> bytes:
     with suppress(OSError):
-        return Path(path).read_bytes() if path else b""
+        return Path(path).read_bytes()
     return b""
 
 

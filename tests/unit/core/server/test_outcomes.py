@@ -248,9 +248,26 @@ async def test_the_state_that_was_last_served_is_the_one_to_keep(site):
     assert await site.read() == (paid, [])
 
 
+TIMED = """
+import time
+def timed():
+    began = time.perf_counter_ns()
+    return lambda: began
+LIMIT, PRICE = 10, timed()
+"""
+
+
 @pytest.mark.parametrize(
     "code",
-    [{"price": "time.perf_counter_ns()"}, {"price": "STARTED"}, {"limit": "int(os.environ['N'])"}],
+    [
+        {"price": "time.perf_counter_ns()"},
+        {"price": "STARTED"},
+        {"price": "PRICE()", "rules": TIMED},
+        {"limit": "int(os.environ['N'])"},
+        {"limit": "int(os.environ['N'])", "hook": "started: int = STARTED"},
+        {"limit": "int(os.environ['N'])", "hook": "def age(self, since=time.time()): ..."},
+        {"rules": "import os; N = int(os.environ['N']); LIMIT, PRICE = N, 1"},
+    ],
 )
 async def test_unchanged_code_opens_despite_a_difference(site, code, monkeypatch):
     monkeypatch.setenv("N", "10")
@@ -408,17 +425,36 @@ def test_recent_records_are_found_in_a_long_file():
         assert file.written_after(index) == [one for one in records if one[0] > index]
 
 
-def test_a_fingerprint_sees_code_that_its_file_does_not_show(site, monkeypatch):
-    rules = "import os; LIMIT, PRICE = int(os.environ.get('N', 10)), 1"
-    first = fingerprint_of(site.install(rules=rules))
-    assert fingerprint_of(site.install(rules=rules)) == first
-    old_file = sys.modules["hall"].__file__
-    site.install(rules=rules, price="PRICE * 2")
+def test_a_fingerprint_sees_code_that_its_file_does_not_show(site):
+    first = fingerprint_of(site.install())
+    assert fingerprint_of(site.install()) == first
+    old_file, old_rules = sys.modules["hall"].__file__, sys.modules["hall_rules"].__file__
+    site.install(price="PRICE * 2")
     shutil.copy(old_file, sys.modules["hall"].__file__)
     (part,) = changed_parts(first, fingerprint_of(site.machine))
     assert part.startswith(sys.implementation.name)
-    monkeypatch.setenv("N", "6")
-    assert changed_parts(first, fingerprint_of(site.install(rules=rules))) == {"constants"}
+    site.install(rules="LIMIT, PRICE = 6, 1")
+    shutil.copy(old_rules, sys.modules["hall_rules"].__file__)
+    assert changed_parts(first, fingerprint_of(site.machine)) == {"constants"}
+
+
+async def test_a_refusal_says_when_only_a_constant_has_changed(site):
+    await site.fill()
+    sys.modules["hall"].LIMIT = 6
+    with pytest.raises(ReplayMismatch, match=r"A constant that example\.hall uses has changed"):
+        await site.read()
+
+
+async def test_restoring_the_environment_restores_the_past(site, monkeypatch):
+    rules = "import os; LIMIT, PRICE = int(os.environ['N']), 1"
+    monkeypatch.setenv("N", "10")
+    await site.fill(rules=rules)
+    for limit in "6", "10":
+        monkeypatch.setenv("N", limit)
+        site.install(rules=rules)
+        paid, reported = await site.read()
+        assert "main" in reported
+    assert paid == PAID
 
 
 @pytest.mark.parametrize(
