@@ -88,8 +88,8 @@ def status(
     free disk space, problems, catch-up progress.
 
     Piped columns with --sessions: session, client name, origin, timeout (ms), idle time (ms),
-    pending events, open resources, TLS identity, writes and reads per second over the last 5 to
-    10 s. The rates are empty if no responding server has the session's connection.
+    pending events, open resources, TLS identity. With --sort, writes and reads per second over the
+    last 5 to 10 s follow. They are empty if no responding server has the session's connection.
 
     \b
     Fields of --json, and when to investigate:
@@ -129,7 +129,7 @@ def status(
 
     async def show(signals: running.Signals) -> int:
         if sessions:
-            return await show_sessions(options, by_rate=sort == "rate")
+            return await show_sessions(options, sort=sort)
         return await (watch_members(options, interval) if watch else show_members(options))
 
     return running.run(show, is_stream=watch)
@@ -210,12 +210,12 @@ async def _sessions(
     return member, found
 
 
-async def show_sessions(options: Options, *, by_rate: bool = False) -> int:
+async def show_sessions(options: Options, *, sort: str | None = None) -> int:
     """Print the open sessions."""
     from folkmoot.cli.operate.session import request_rates
     from folkmoot.core.errors import BadCommand
 
-    view = await _look(options)
+    view, by_rate = await _look(options), sort == "rate"
     rates = await request_rates(options, view)
     try:
         member, found = await _sessions(
@@ -233,11 +233,11 @@ async def show_sessions(options: Options, *, by_rate: bool = False) -> int:
         "pending_events": "events waiting",
         "open_resources": "resources open",
         "identity": "identity",
-        "writes_per_s": "writes/s",
-        "reads_per_s": "reads/s",
     }
+    if sort or options.out.is_terminal or options.out.as_json:
+        columns |= {"writes_per_s": "writes/s", "reads_per_s": "reads/s"}
     # Put the important columns first, because a narrow terminal drops the last ones. Piped output
-    # keeps its order, because scripts read columns by position.
+    # keeps its columns, because scripts read them by position.
     if options.out.is_terminal:
         leading = "session_id", "identity", "name", "writes_per_s", "reads_per_s"
         columns = {key: columns[key] for key in leading} | columns

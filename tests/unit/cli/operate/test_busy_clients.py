@@ -24,7 +24,7 @@ def busy(server_url, application):
 
 
 def test_rates_follow_the_existing_columns(server_url, busy):
-    idle, active = cli("status --sessions", url=server_url).rows
+    idle, active = cli("status --sessions --sort id", url=server_url).rows
     assert idle[8:] == ["0.0", "0.0"]
     assert (active[1], active[9]) == ("busy", "0.0")
     assert float(active[8]) > 0
@@ -43,7 +43,9 @@ def test_rates_are_unknown_if_a_server_does_not_report_them(server_url, busy, mo
         raise BadCommand("no such operation")
 
     monkeypatch.setattr(RequestRate, "per_second", fail)
-    assert [row[8:] for row in cli("status --sessions", url=server_url).rows] == [["", ""]] * 2
+    for flags, added in ("--sort id", ["", ""]), ("", []):
+        rows = cli(f"status --sessions {flags}", url=server_url).rows
+        assert [row[8:] for row in rows] == [added] * 2
 
 
 def test_a_command_that_is_evicted_before_its_hello_tries_again(server_url, busy, monkeypatch):
