@@ -105,15 +105,16 @@ def open(
     A copy of a proxy has the original's name and options, and its `cluster` attribute is a copy of
     the cluster.
 
-    Copies with equal addresses and settings share one session in each process, apart from the
-    original's. Closing a copy, or dropping the last reference to it, releases its own grants and
-    leaves the others usable. The session ends when the last copy is closed, or 10 seconds after the
-    last is dropped.
+    Copies with equal addresses and settings share one session in each process. That session is
+    separate from the original cluster's. Closing a copy, or dropping the last reference to it,
+    releases its own grants and leaves the others usable. The session ends when the last copy is
+    closed, or 10 seconds after the last is dropped.
 
     Some state can end only with the session: keys written with `owned=True`, parties in a double
-    barrier, and a custom machine's session-owned state. It outlasts its copy until the other copies
-    hold nothing and have no call in flight. They then move to a new session. `hand_over()` raises
-    `UsageError` until that is possible.
+    barrier, and a custom machine's session-owned state. After the copy that created such state is
+    closed, the state remains until the other copies hold nothing and have no call in flight. The
+    session then ends, and those copies move to a new one. A copy's `hand_over()` raises
+    `UsageError` unless the other copies are idle in the same way.
 
     **gevent.** Each greenlet is a separate caller, so one spawned inside a `with lock:` block is
     outside that block. `gevent.Timeout` and `Greenlet.kill()` withdraw a waiting call. `on_lost`

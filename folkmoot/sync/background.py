@@ -1,4 +1,8 @@
-"""The lifecycle of blocking background work: its thread, forks, reloaders and test isolation."""
+"""The base class of the blocking API's callbacks, campaigns, workers and schedulers.
+
+It runs the work in a thread, decides which processes run it after a fork or under a development
+server's reloader, and lets the pytest plugin suspend it between tests.
+"""
 
 from __future__ import annotations
 
@@ -53,10 +57,10 @@ class Policy(NamedTuple):
     """
     in_reloader: bool
     after_fork: AfterFork
-    """What a child does if the work was running in its parent."""
+    """Whether a forked child restarts work that ran in its parent, warns, or does nothing."""
 
     def allows_this_process(self) -> bool:
-        """Return whether the work may run here."""
+        """Return False in a web server's master or a reloader's parent that the policy excludes."""
         is_barred = not self.in_master and is_server_master()
         return not is_barred and (self.in_reloader or not is_reloader_parent())
 
@@ -67,8 +71,9 @@ CALLBACK = Policy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
 SCHEDULER = Policy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
 
 REGISTRY: WeakKeyDictionary[Background[Any], Background[Any] | None] = WeakKeyDictionary()
-"""Has every `Background` object as a weak key. The value is None, or the object itself if a forked
-child has to start it or warn about it. That strong reference keeps the object alive.
+"""All `Background` objects, as weak keys. The value is the object itself if a forked child may have
+to start the work or warn that it does not run there, and otherwise None. That strong reference
+keeps the object alive.
 """
 
 
@@ -90,15 +95,15 @@ class Background(Generic[L]):
     def __init__(self, cluster: ClusterBase) -> None:
         self._cluster = cluster
         self._runs: dict[Process, Run[L]] = {}
-        """The run in each process. A forked child keeps its parent's entry, but never stops or
-        resumes it.
+        """The state of the work in each process that has started it. A forked child keeps its
+        parent's entry, but never stops or resumes it.
         """
         self._is_closed = False
         self._outlives_test = REDIRECTION.address is None or _is_called_by("importlib._bootstrap")
         REGISTRY[self] = None
 
     def _new_loop(self) -> L:
-        """Create the state of a run, in the thread that starts it."""
+        """Create the work's state for this process. Called in the thread that starts the work."""
         raise NotImplementedError
 
     def _work(self, loop: L) -> None:
@@ -106,7 +111,7 @@ class Background(Generic[L]):
         raise NotImplementedError
 
     def _ended(self, loop: L) -> None:
-        """Clean up at the end of the thread."""
+        """Clean up after the work has ended, or has failed to start."""
         _interrupt(loop)
 
     @property
@@ -121,7 +126,8 @@ class Background(Generic[L]):
         """
         if self._run is None and not self._is_closed and self._policy.allows_this_process():
             new = Run(loop or self._new_loop(), Lost())
-            if self._runs.setdefault(this_process(), new) is new:  # another thread may be first
+            # Another thread may have started the work since the check above.
+            if self._runs.setdefault(this_process(), new) is new:
                 REGISTRY[self] = None
                 if self._policy.after_fork is not AfterFork.NOTHING:
                     self._watch_forks(may_start=False)
@@ -151,8 +157,10 @@ class Background(Generic[L]):
         run.finished.set()
 
     def _start(self) -> None:
-        """Start the work in this process. In a web server's master where the policy forbids that,
-        start it in each forked worker instead.
+        """Start the work in this process, unless the work is closed.
+
+        If the policy excludes this process and web servers' masters (`in_master` is false), arrange
+        to start the work in each forked child instead.
         """
         if not (
             self._ensure_started() or self._is_closed or self._policy.in_master or REGISTRY[self]
@@ -188,8 +196,9 @@ class Background(Generic[L]):
 
     def _watch_forks(self, *, may_start: bool) -> None:
         # A fork hook that starts threads must run after the hooks that close the parent's files and
-        # sockets. Hooks run in order of registration and cannot be removed, so register a new one,
-        # which disables this module's earlier hooks.
+        # sockets. Hooks run in order of registration and cannot be removed, so if the work may
+        # start in a child, register a new hook. Only the latest one, named by `_latest_hook`, takes
+        # effect.
         REGISTRY[self] = self
         if may_start or not _latest_hook:
             _latest_hook[:] = [hook := object()]
@@ -239,9 +248,13 @@ def registered() -> list[Background[Any]]:
 
 
 def start_thread(function: Callable[[], object], name: str) -> bool:
-    """Run a function in a daemon thread, or in a greenlet under gevent. Return False if refused."""
+    """Start a function in a daemon thread, or in a greenlet under gevent.
+
+    Returns False if the system refuses to start a thread.
+    """
     process = this_process()
-    # After a fork, the first call has yet to find out whether this process uses greenlets.
+    # `process.host` is chosen only when the event loop starts. Until then, as just after a fork,
+    # detect here whether this process uses greenlets.
     host = process.host if process.thread else detect_host()
     return host.starter(function, name)() is not False
 
@@ -250,7 +263,8 @@ def _interrupt(loop: Loop) -> None:
     async def stop() -> None:
         loop.stop()
 
-    loop.is_closed = True  # the event loop may not have started yet
+    # Set the flag here too, because `run_later` does nothing if the event loop has not started.
+    loop.is_closed = True
     thread.run_later(stop)
 
 
@@ -266,7 +280,8 @@ def _start_cluster(cluster: ClusterBase, loop: Loop) -> bool:
             return True
         for _ in range(max(1, math.ceil(delay_s / _POLL_S))):
             Lost().wait(_POLL_S)  # a sleep that also suits greenlets
-            session = cluster.session()  # a request may have started it meanwhile
+            # Another thread may have started or closed the cluster during the sleep.
+            session = cluster.session()
             if loop.is_over() or session.is_started or session.is_closed:
                 break
     return False
@@ -278,19 +293,25 @@ def _is_called_by(*modules: str) -> bool:
 
 
 def _forked(hook: object) -> None:
-    # `subprocess` runs fork hooks before its `exec`, with `preexec_fn` or under gevent.
+    # Start no work in a child of `subprocess`, which is about to call `exec`. That module runs the
+    # fork hooks if `preexec_fn` is given, or under gevent.
     if hook in _latest_hook and not _is_called_by("subprocess", "gevent.subprocess"):
-        # gunicorn's gevent worker patches after the fork, which fails once our thread has started.
+        # gunicorn's gevent worker monkey-patches the process after the fork, which fails once our
+        # event loop's thread has started. Defer the work in that case, unless the patches are
+        # already applied.
         will_patch = "gunicorn.workers.ggevent" in sys.modules
         _notify(can_start=not will_patch or native.gevent_patches("threading"))
 
 
 def _notify(*, can_start: bool = True) -> None:
-    # Restarted work also calls this function, from its own thread, when it starts the event loop.
+    # Take the lock, because two threads can be here at once: the thread of restarted work starts
+    # the event loop, which calls this function again through `ON_START`.
     with this_process().lock:
         for work in filter(REGISTRY.get, registered()):
             work._after_fork(can_start=can_start)  # noqa: SLF001
 
 
 _latest_hook: list[object] = []
-ON_START.append(_notify)  # also for uWSGI, which forks without running Python's hooks
+# Also handle inherited work when a process starts its event loop. This covers work that the fork
+# hook deferred, and uWSGI, which forks without running Python's hooks.
+ON_START.append(_notify)

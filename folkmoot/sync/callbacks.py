@@ -1,4 +1,7 @@
-"""Callbacks for threads. Each runs in its own daemon thread, or greenlet under gevent."""
+"""The blocking API's `on_change()` and `on_message()` callbacks.
+
+Each runs in its own daemon thread, or greenlet under gevent.
+"""
 
 from __future__ import annotations
 
@@ -76,9 +79,12 @@ class _Delivery(Loop):
 class Callback(Background[_Delivery]):
     """A registered callback, returned by `on_change()` and `on_message()`.
 
-    It runs in its own daemon thread until it or the cluster is closed. Leaving a `with` block
-    closes it and waits for a running call, unless that call is the one that leaves it. It does not
-    run in a forked child without `restart_after_fork()`.
+    The callback runs in its own daemon thread until it or the cluster is closed, or an error ends
+    the subscription. It does not run in a forked child without `restart_after_fork()`.
+
+    Leaving a `with` block closes the callback, and waits for a running call of its function. The
+    wait is skipped if it would deadlock, as when the function itself leaves the block, or if an
+    exception such as `KeyboardInterrupt` or `SystemExit` ends the block.
     """
 
     _policy, _thread_name = CALLBACK, "folkmoot.sync callback"
@@ -134,9 +140,9 @@ class Callback(Background[_Delivery]):
         after the last message that the parent had handled. The parent's callback keeps running.
         A child that the function itself forks, as for a process pool, does not run it.
 
-        The restart, or the warning about a callback that is not restarted, waits for the child's
-        first call to a cluster under uWSGI, which does not run Python's fork hooks by default. So
-        does the restart in gunicorn's gevent workers, unless the application calls
+        uWSGI does not run Python's fork hooks by default. There, the restart happens only when the
+        child first uses a cluster, as does the warning about a callback that is not restarted. The
+        restart is also delayed in gunicorn's gevent workers, unless the application calls
         `gevent.monkey.patch_all()` before the fork.
 
         Args:
@@ -149,7 +155,8 @@ class Callback(Background[_Delivery]):
         self._policy = CALLBACK._replace(after_fork=action)
         if enabled and not self._is_closed:
             self._watch_forks(may_start=True)
-            super()._after_fork(can_start=True)  # if this is already a child
+            # If this process is already a forked child, start the callback in it now.
+            super()._after_fork(can_start=True)
         return self
 
     def _after_fork(self, *, can_start: bool) -> None:
@@ -160,7 +167,10 @@ class Callback(Background[_Delivery]):
         super()._after_fork(can_start=can_start)
 
     def close(self) -> None:
-        """Unsubscribe without waiting. A running call finishes, and may call this. Idempotent."""
+        """Unsubscribe without waiting. Idempotent.
+
+        A running call of the callback's function continues. The function may itself call `close()`.
+        """
         self._stop()
 
     def __enter__(self) -> Self:
@@ -199,7 +209,8 @@ class Callback(Background[_Delivery]):
             session = self._cluster._session  # noqa: SLF001 - `session()` can raise in a fork
             has_ended = session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
             if isinstance(error, CLOSED) and has_ended:
-                raise  # the end of the cluster has stopped the function
+                # The function failed because the cluster has ended, so end the callback too.
+                raise
             if not is_stopped_by_close(session.cluster.client, error):
                 self._log(error)
         self._revision = getattr(loop.stream, "revision", 0)

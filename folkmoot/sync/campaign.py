@@ -1,4 +1,7 @@
-"""Campaigns for threads. Each runs in its own daemon thread, or greenlet under gevent."""
+"""The blocking form of `Election.campaign()`, a candidate that runs in the background.
+
+Each campaign has its own daemon thread, or greenlet under gevent.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +123,9 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
 
     @property
     def term(self) -> Term[V]:
-        """The current term, or else the latest one, whose fenced writes are rejected.
+        """This process's current leadership term, or else its most recent one.
+
+        A write that passes an ended term as `fence=` is rejected.
 
         Raises:
             NotHeld: This process has never been elected.
@@ -158,7 +163,8 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         Raises:
             ElectionTimeout: The timeout expired. The campaign continues.
             ClosedError: The campaign is closed. If an error ended it, that is raised instead.
-            UsageError: This is the master of a web server, or a reloader's parent.
+            UsageError: This is the master of a web server, or a reloader's parent. With a timeout,
+                a reloader's parent gets `ElectionTimeout` at once instead.
         """
         candidate = self._ensure_started()
         if candidate is None:
@@ -183,14 +189,20 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
         return self._cluster.run(lambda: self._proxy._async.leader(**options))  # noqa: SLF001
 
     def resign(self) -> None:
-        """End the current term, if any, and rejoin the queue. Waits for `on_elected` and
-        `on_lost`.
+        """End this process's term, if any, and rejoin the queue of candidates.
+
+        Waits for `on_elected` and `on_lost` to return, unless that would deadlock, as when one of
+        them is the caller.
         """
         if (run := self._run) and run.loop.blocking_term is not None:
             self._cluster.clean_up(run.loop.resign)
 
     def close(self) -> None:
-        """Resign and leave the election. Waits for `on_elected` and `on_lost`. Idempotent."""
+        """Resign and leave the election. Idempotent.
+
+        Waits for `on_elected` and `on_lost` to return, unless that would deadlock, as when one of
+        them is the caller.
+        """
         if (run := self._stop()) and self._is_active(run.loop):
             with suppress(ClosedError):
                 self._cluster.clean_up(run.loop.close)

@@ -1,7 +1,7 @@
 """The sessions of a blocking cluster: starting, replacing and closing them.
 
-A cluster has one client, and on `shared://` a second for its mutexes. `generated.py` has the public
-class.
+A cluster has one client, and on `shared://` may open a second for its mutexes. `generated.py` has
+the public class.
 """
 
 from __future__ import annotations
@@ -58,8 +58,9 @@ class Session:
         calls. The close must not wait for these.
         """
         self.lane: Lane | None = None
-        """Lends the session's socket to calling threads. None before the session starts, and where
-        the direct path is unavailable.
+        """Lends the session's socket to calling threads, so that they can bypass the event loop.
+        None before the session starts, for a copy that shares a session, and on unsupported
+        platforms.
         """
 
     @property
@@ -69,7 +70,7 @@ class Session:
 
     @property
     def is_direct(self) -> bool:
-        """Whether a call can run without `perform`, because the cluster has already started."""
+        """Whether a call can skip `perform()`, because the cluster has already started."""
         return self._is_started
 
     @property
@@ -107,8 +108,9 @@ class Session:
         """
 
     def back_off(self) -> None:
-        """Record that a call tried the direct path but needed the event loop, so lending may
-        pause.
+        """Record that a thread tried to use the socket itself, but needed the event loop after all.
+
+        If that keeps happening, calls go straight to the event loop for a while.
         """
         if self.lane is not None:
             self.lane.back_off()
@@ -121,7 +123,10 @@ class Session:
         """
 
     def monopolize(self) -> None:
-        """Stop sharing the session with other clusters."""
+        """Stop sharing the session with other copies of the cluster, before a hand-over.
+
+        Only a shared session (`workers/sharing.py`) needs this hook.
+        """
 
     async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
         """Await `function()`, with the cluster started."""
@@ -154,7 +159,7 @@ class Session:
         """Close the async cluster. Idempotent."""
         try:
             await self.cluster.close()
-        finally:  # stay listed until now, so that the program's exit waits for this close
+        finally:  # stay in `_OPEN` until now, so that the program's exit waits for this close
             _OPEN.discard(self)
 
     def on_collected(self) -> None:
@@ -240,7 +245,7 @@ def embedded_clusters() -> list[Any]:
 
 
 def worker_pools() -> list[Pool]:
-    """Return the queue workers of all blocking clusters in this process."""
+    """Return the unfinished queue and schedule workers of this process's blocking clusters."""
     return [pool for pool in unfinished_pools() if isinstance(pool.owner, ClusterBase)]
 
 
@@ -286,17 +291,19 @@ class ClusterBase:
         with thread.this_process().lock:
             if self._mutex_client is None and not session.is_closed:
                 second = session.cluster._with_process_lifetime()  # noqa: SLF001
-                if second is not None:  # copies of a cluster share this session too
+                # With the same session type, unpickled copies of a cluster also share their session
+                # for mutexes.
+                if second is not None:
                     self._mutex_client = ClusterBase(second, self._session_type, self._siblings)
             return self._mutex_client or self
 
     def _sessions(self) -> list[Session]:
-        """Return the sessions of all its clients, the main one first."""
+        """Return the main session, followed by the session for mutexes if there is one."""
         return [one.session() for one in (self, self._mutex_client) if one is not None]
 
     def session(self) -> Session:
-        """Return the current session, after replacing one that was inherited or has become
-        unusable.
+        """Return the current session, after replacing one that belongs to a parent process or has
+        become unusable.
 
         Raises `UsageError` in a forked child if the cluster's server is embedded in the parent.
         """
@@ -323,7 +330,8 @@ class ClusterBase:
 
     @staticmethod
     def _for_fork(session: Session) -> AsyncCluster:
-        # In a test, `memory://` replaces the application's URL, and a fork reaches the same server.
+        # The pytest plugin redirects the cluster to a test server, which a forked child can also
+        # reach. A `memory://` cluster therefore stays usable after a fork in that case.
         is_replacement = REDIRECTION.is_active and session.cluster._data_dir is None  # noqa: SLF001
         if session.cluster.is_embedded and not is_replacement:
             raise UsageError(

@@ -1,8 +1,8 @@
 """Blocking forms of custom proxy classes: `Board(cluster.resource(BoardMachine, "chess"))`.
 
-The built-in classes are generated from their source. A custom class is wrapped when it is first
-used, and the value that a method returns decides what the thread receives. The methods themselves
-run in the event loop.
+The blocking forms of the built-in proxies are generated ahead of time. A custom class is instead
+wrapped when it is first used. Its methods run in the event loop, and a result that is a grant,
+watch, proxy, async context manager or async iterator is converted to its blocking form.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Custom(Proxy[Any]):
     """The base of the classes that wrap custom proxies."""
 
     def _create(self, session: Session) -> Any:
-        """Run the application's constructor in the event loop, where its methods run."""
+        """Call the custom proxy's constructor, in the event loop if the cluster has started."""
         return self._cluster.make(lambda: self._make(session.cluster))
 
     def __getattr__(self, name: str) -> Any:
@@ -64,12 +64,13 @@ class _Custom(Proxy[Any]):
         if grants := obtain_all(cluster, thread_grant, perform):
             return grants[""]
         if isinstance(result, watch.Watch):
-            # Use this watch first. A callback that restarts after a fork calls the method again for
-            # a new one.
+            # The factory first returns the watch that was just created. Later calls, as when a
+            # callback restarts after a fork, run the proxy's method again for a new watch.
             unused = [result]
             return Watch(cluster, lambda: unused.pop() if unused else begin())
         if isinstance(result, guarded_grant.Guarded):
-            guarded, result.is_told = result, True  # the wrapper warns if it is never entered
+            # Suppress the async object's "never entered" warning. The blocking wrapper has its own.
+            guarded, result.is_told = result, True
             return Guarded(cluster, thread_grant, lambda: guarded, f"{self!r}.{name}()")
         return _for_thread(cluster, result)
 
@@ -161,7 +162,9 @@ class _Stepper:
                 try:
                     await self._wanted.acquire()
                     step = anext(self._generator)
-                except asyncio.CancelledError as error:  # by `close`, or by a lost grant inside
+                except asyncio.CancelledError as error:
+                    # Either `close()` cancelled this task, or the generator lost a grant that it
+                    # holds across a `yield`.
                     if not inspect.isasyncgen(self._generator):
                         raise
                     step = self._generator.athrow(error)

@@ -27,7 +27,8 @@ def intercept_shutdown(postpone: Callable[[], bool]) -> None:
 
     If that returns True, the executors keep working until `shut_down` is called.
     """
-    # A module registers its hook on import, which fails once the main thread has ended.
+    # Each executor module registers its shutdown hook on import. That raises `RuntimeError` once
+    # the main thread has ended.
     with suppress(RuntimeError, ImportError):
         originals = [import_module(name)._python_exit for name in (THREADS, PROCESSES)]
         hooks = vars(threading).get("_threading_atexits", [])
@@ -37,7 +38,7 @@ def intercept_shutdown(postpone: Callable[[], bool]) -> None:
 
 
 def _function_of(hook: Callable[[], object]) -> object:
-    if inspect.isfunction(hook):  # a lambda since Python 3.13
+    if inspect.isfunction(hook):  # since Python 3.13, the hook is a lambda instead of a `partial`
         return inspect.getclosurevars(hook).nonlocals.get("func")
     return getattr(hook, "func", None)
 
@@ -67,7 +68,8 @@ def wait_for_calls(threads: list[threading.Thread]) -> None:
 
     Later calls do not count, because jobs that share an executor can keep it busy forever.
     """
-    # In this order, so that a call cannot be missed as it moves from a queue to a thread.
+    # Wait for queued calls before running ones, so that a call cannot be missed as it moves from a
+    # queue to a thread.
     for find in (_queued_calls, _running_calls):
         for future in [future for thread in threads for future in find(thread)]:
             with suppress(CancelledError):
@@ -78,7 +80,8 @@ def _queued_calls(thread: Any) -> Iterator[Future[Any]]:
     if _manages_processes(thread):
         yield from (item.future for item in thread.pending_work_items.copy().values())
         return
-    module, attributes = sys.modules[THREADS], vars(thread).copy()  # an ending thread deletes some
+    # Copy the attributes, because a thread deletes `_target` and `_args` when it ends.
+    module, attributes = sys.modules[THREADS], vars(thread).copy()
     if attributes.get("_target") is module._worker and not module._threads_queues[thread].empty():
         # The executor's queue cannot be inspected, so submit a no-op. Once that has run, all
         # earlier calls have left the queue.

@@ -86,8 +86,9 @@ class _Exit:
         def is_needed() -> bool:
             if getattr(pool.source, "name", None) in self._written:
                 return True
-            # A slow exit need not mean that a handler awaits a job. Do not resume if the cause may
-            # be an abandoned job that is stuck in an executor's thread.
+            # Resume after `RESUME_AFTER_S`, in case an exit handler is waiting for a job. The
+            # exception is a worker that has given up on a job while non-daemon threads remain: that
+            # job may be stuck in an executor's thread, which would explain the slow exit.
             return real_time.monotonic() >= due and not (pool.has_abandoned_jobs and _non_daemons())
 
         await wait_while(lambda: not (pool.is_closed or is_needed()), None)
@@ -96,14 +97,17 @@ class _Exit:
             pool.resume()
 
     def _end_process_pools(self) -> None:
-        """After Ctrl-C, keep multiprocessing's exit handler from waiting for idle children."""
+        """Shut the process pools down if Ctrl-C cut the exit sequence short.
+
+        multiprocessing's exit handler would otherwise wait for their idle children.
+        """
         if not self._is_finished and this_process() is self._process:
             executors.shut_down(executors.PROCESSES)
 
 
 @cache
 def prepare() -> None:
-    """Arrange for the grace period, in this process and its forks."""
+    """Arrange for running jobs to get their grace period when this process or a fork exits."""
     executors.intercept_shutdown(_begin)
 
 
@@ -114,7 +118,9 @@ def _begin() -> bool:
     """
     process = this_process()
     if process not in _EXITING and worker_pools():
-        with suppress(RuntimeError):  # a thread limit, or Python 3.12.0 to 3.12.2
+        # Starting a thread fails at the system's thread limit, and during exit in Python 3.12.0 to
+        # 3.12.2.
+        with suppress(RuntimeError):
             _Exit().start()
             _EXITING.add(process)
     return process in _EXITING

@@ -1,4 +1,4 @@
-"""The released import path of the names that are defined in `grants/`."""
+"""Re-exports names from `grants/`, so that imports written for earlier releases keep working."""
 
 from folkmoot.sync.grants.classes import Firing, Grant, Task, Term, counterpart_of, thread_grant
 from folkmoot.sync.grants.context_managers import Entered, Guarded, Locks

@@ -12,7 +12,11 @@ from folkmoot.sync.cluster import ClusterBase
 
 @instead({"async with": "with cluster.hand_over() as offer:"})
 class HandOver:
-    """The context manager of `Cluster.hand_over()`. Save the offer that it yields in the block."""
+    """The context manager of `Cluster.hand_over()`.
+
+    It yields an offer, the string that a successor passes to `take_over()` to receive this client's
+    grants. Store the offer before the block ends.
+    """
 
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster
@@ -24,9 +28,7 @@ class HandOver:
         self._async = hand_over.HandOver(first, within, timeout, others)
 
     def __enter__(self) -> str:
-        """Stop the code that runs under grants, and return an offer of those grants for a
-        successor.
-        """
+        """Stop the code that holds grants, and return the string to pass to `take_over()`."""
 
         async def enter() -> str:
             for session in self._sessions:
@@ -51,7 +53,10 @@ class HandOver:
 def take_over(
     cluster: ClusterBase, offer: str, within: Duration, timeout: Duration | None
 ) -> list[str]:
-    """Take over the grants in an offer. Mutexes go to the client that `cluster.mutex()` uses."""
+    """Take over the grants in `offer`, a string from another client's `hand_over()`.
+
+    Mutexes that had their own session go to the client that `cluster.mutex()` uses.
+    """
     has_mutexes = len(hand_over.parse_offer(offer)) > 1
     successor = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
 

@@ -1,4 +1,4 @@
-"""Blocking group memberships and service registrations, which are both ephemeral entries."""
+"""Blocking group memberships and service registrations, each owned by a session or lease."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ class Kept(Generic[K]):
         return self._process is this_process() and self._async.is_listed
 
     def obtain(self) -> Self:
-        """Add the entry without a block. It stays until `leave()`, or until its owner ends.
+        """Add the entry without a `with` block. It stays until `leave()`, or until the client or
+        lease that owns it ends.
 
         With a lease, any process can repeat this, which replaces the value. An interrupted call
         may have added the entry: repeat it, or call `leave()`.
@@ -59,7 +60,10 @@ class Kept(Generic[K]):
         return self
 
     def leave(self, *, timeout: Duration | None = None) -> None:
-        """Remove the entry. Idempotent. With a lease, it need not be added through this object.
+        """Remove the entry. Idempotent.
+
+        With a lease, this also removes an entry that another object or process added under that
+        lease and name.
 
         Args:
             timeout: Seconds to wait for the response. The removal continues after a timeout.
@@ -88,7 +92,8 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
     """A membership of a group, returned by `Group.join()`."""
 
     def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys that `Group.assign()` gives this member, or none while it is unlisted.
+        """Return the keys that `Group.assign()` gives this member, or none if it is not in the
+        group.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.

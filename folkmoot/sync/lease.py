@@ -1,4 +1,4 @@
-"""Leases for threads."""
+"""The blocking form of a lease, which owns grants and keys independently of any session."""
 
 from __future__ import annotations
 
@@ -47,8 +47,9 @@ class Lease:
     has passed; acquire again to get the grants back. A single-server directory also counts the time
     for which it was closed, unless the host has rebooted.
 
-    From feature level 5, a lease's wait leaves the queue once all its callers have been stopped or
-    dead for their session timeout. A caller that resumes joins the end of the queue.
+    From feature level 5, a lease's request for a grant leaves the queue of waiters once all the
+    clients that await it have been suspended or dead for their session timeout. A client that
+    resumes joins the end of the queue.
 
     A cluster allows 250,000 leases, in addition to its sessions. Up to 1,000 clients can hold or
     await grants of one lease.
@@ -142,7 +143,7 @@ class Lease:
             self._lost = process, lost
 
     def check(self) -> None:
-        """Verify that time remains. Does no I/O and is safe in any thread.
+        """Verify that the lease is still valid. Does no I/O and is safe in any thread.
 
         Raises:
             LeaseLost: The lease has ended, or this client's deadline for it has passed.

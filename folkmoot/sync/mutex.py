@@ -56,12 +56,13 @@ class Mutex:
     and conditions. A thread that acquires a plain mutex twice waits for itself. It works with
     `threading.Condition`, but `notify()` wakes only threads of the same process.
 
-    The threads of a process exclude each other even after a loss, because they queue locally. The
-    cluster does not list such a waiter, so a wait of 30 seconds is logged.
+    The threads of a process exclude each other even after the lock is lost, because they queue
+    locally. The cluster does not list such a waiter, so a wait of 30 seconds is logged.
 
-    On `shared://`, it has the process lifetime. It uses a second session for that, so the cluster's
-    other primitives are unaffected. A transaction's `t.do(mutex.grant.release)` then releases it
-    just after the commit.
+    On `shared://`, the mutex stays held through any stall, and is freed when the process exits.
+    Unless the cluster already has `session_lifetime="process"`, mutexes use a second session for
+    that, so the other primitives are unaffected. A transaction's `t.do(mutex.grant.release)` then
+    releases the mutex just after the commit.
 
     It can be pickled and used after a fork. The other process then competes for the same lock, and
     inherits no ownership. Within one process, all copies are the same object. Closing a copy of the
@@ -76,8 +77,8 @@ class Mutex:
         self._is_reentrant = is_reentrant
         self._gates: dict[Process, Gate] = {}
         self._unrestored: dict[object, Hold] = {}
-        """A placeholder hold for each thread whose `Condition.wait()` failed to reacquire the
-        mutex. The thread's later `release()` consumes the placeholder.
+        """A placeholder `Hold` (ownership record) for each thread whose `Condition.wait()` failed
+        to reacquire the mutex. The thread's later `release()` consumes the placeholder.
         """
         self._copies: WeakSet[ClusterWithMutexes] = WeakSet()
         """The open copies of the cluster with which this mutex was unpickled."""
@@ -113,6 +114,7 @@ class Mutex:
 
         Raises:
             ValueError: `timeout` is negative and not -1, or is given with `blocking=False`.
+            OverflowError: `timeout` exceeds `threading.TIMEOUT_MAX`.
             Unavailable: The call does not wait, and no server responded.
             LockLost: A reentrant lock was lost since this thread first acquired it.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
@@ -126,12 +128,14 @@ class Mutex:
     def release(self) -> None:
         """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
 
-        Close and exit wait for this call while the acquiring thread runs, or one that has used
-        `grant`.
+        Closing the cluster and exiting the program both wait a limited time for this release. They
+        do so only while the acquiring thread is alive or, unless the lock is reentrant, a thread
+        that has used `grant`.
 
         Raises:
-            RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
-            LockLost: The lock was lost while it was held. The release still counts.
+            RuntimeError: This process does not hold the lock, or the lock is reentrant and this
+                thread does not hold it.
+            LockLost: The lock was lost while it was held. Do not repeat this release.
         """
         plan = None
         try:
@@ -192,7 +196,9 @@ class Mutex:
         depth = hold.depth
         try:
             self._leave(hold, None)
-        except GrantLost as loss:  # `wait()` must hold the lock again whenever it ends
+        except GrantLost as loss:
+            # `Condition.wait()` must hold the lock again whenever it ends, so let the last release
+            # raise this error instead.
             hold.loss = loss
         return hold, depth
 
@@ -216,8 +222,9 @@ class Mutex:
         return self._gates.get(process) or self._gates.setdefault(process, Gate())
 
     def _own_hold(self) -> Hold | None:
-        """Return this process's current hold, if any. A reentrant mutex returns it only to its
-        owner.
+        """Return the record of the mutex's current acquisition in this process, or None.
+
+        A reentrant mutex returns the record only to the thread that owns it.
         """
         hold = self._gate().hold
         is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
@@ -227,15 +234,15 @@ class Mutex:
         hold = self._own_hold()
         if self._unrestored and (hold is None or hold.owner is not this_caller()):
             hold = self._unrestored.get(this_caller(), hold)
-        # A finalizer in the event loop's thread may release on behalf of the owning thread. Unless
-        # the finalizer is exiting a `with` block, it must not release the acquisition of the
-        # outermost `with`.
+        # A finalizer in the event loop's thread may release on behalf of the owning thread. But if
+        # the only remaining acquisition belongs to a `with` statement, only `__exit__` may release
+        # it.
         if hold is None and is_in_loop() and (other := self._gate().hold):
             hold = other if ends_block or other.depth > other.is_block else None
         return hold
 
     def _plan_release(self) -> tuple[Hold | None, int]:
-        """Return the hold that `release()` acts on, and its depth afterwards."""
+        """Return the `Hold` that `release()` acts on, and how many acquisitions will remain."""
         hold = self._hold_to_release()
         return hold, 0 if hold is None else max(hold.depth - 1, 0)
 
@@ -316,7 +323,8 @@ class Mutex:
     def _leave(self, hold: Hold, error: BaseException | None) -> None:
         """Release the cluster's grant and then the local lock.
 
-        Raises `LockLost` if the grant was lost, unless `error` takes precedence.
+        Raises `LockLost` if the grant was lost, unless `error`, the exception that ended the `with`
+        block, takes precedence.
         """
         grant = hold.grant
         try:
@@ -328,7 +336,10 @@ class Mutex:
             self._unwind(hold, 0)
 
     def _unwind(self, hold: Hold, depth: int) -> None:
-        """Undo the acquisitions beyond `depth`, without waiting. Idempotent."""
+        """Reduce the number of nested acquisitions to at most `depth`. Idempotent.
+
+        If `depth` is 0, also release the mutex, without waiting for the cluster.
+        """
         hold.depth = min(hold.depth, depth)
         if not depth:
             self._forget(hold)

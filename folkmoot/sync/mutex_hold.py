@@ -38,7 +38,7 @@ class Hold:
         self.depth = 0
         self.grant: Grant | None = None
         self.loss: GrantLost | None = None
-        """A loss that `Condition.wait()` found, to be raised by the last release."""
+        """The error if `Condition.wait()` found the lock lost. The last release raises it."""
         self._has_gate: list[bool] = []
         self._opener: Iterator[None] = iter(())
         """An iterator whose only step releases the local lock, so that a repeated release does
@@ -48,14 +48,16 @@ class Hold:
         """Protects `depth` from a finalizer that releases in the event loop's thread."""
 
     def count(self, change: int) -> int:
-        """Add to the depth unless it is 0, and return the new depth."""
+        """Add `change` to the number of nested acquisitions, unless that is 0. Return the
+        number.
+        """
         with self._counting:
             if self.depth:
                 self.depth += change
             return self.depth
 
     def reenter(self) -> bool:
-        """Add a reentrant acquisition. Return False if the hold has already been released.
+        """Add a reentrant acquisition. Return False if the mutex was released meanwhile.
 
         Raises `LockLost` if the grant was lost.
         """
@@ -63,7 +65,7 @@ class Hold:
             if (grant := self.grant) is not None:
                 grant.check()
         except NotHeld:
-            if self.depth:  # otherwise a finalizer has just released it
+            if self.depth:  # a depth of 0 means that a finalizer has just released the mutex
                 raise
         return self.count(1) > 0
 

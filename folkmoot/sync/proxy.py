@@ -100,7 +100,10 @@ class Proxy(Generic[A]):
         return self._make(session.cluster)
 
     def _borrow(self) -> Loan | None:
-        """Return the loan of the session's socket, or None if this call must use the event loop."""
+        """Return the `Loan` that lets this thread use the session's socket itself.
+
+        Returns None if this call must go through the event loop.
+        """
         session, methods = self._session, self._direct_methods
         if methods is None or session.lane is None or methods.are_patched():
             return None
@@ -110,7 +113,8 @@ class Proxy(Generic[A]):
         """Run a method of the async proxy, and return its result.
 
         `is_simple` says that the method sends exactly one operation. It then runs in the calling
-        thread if the session's socket can be borrowed, and otherwise in the event loop.
+        thread if `_borrow()` lets that thread use the session's socket, and otherwise in the event
+        loop.
         """
         if (process := self._session.process).written_at_exit is not None:
             process.note_write(self.name)

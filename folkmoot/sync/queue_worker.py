@@ -160,7 +160,9 @@ class Worker(Background[Pool]):
         start = thread.this_process().host.starter(partial(self._serve, loop), "folkmoot.sync job")
         self._cluster.run(lambda: loop.run(self._proxy._async, start))
         if loop.interruption is not None:
-            raise loop.interruption  # gevent passes it on to the main greenlet
+            # Re-raise the interruption, such as `KeyboardInterrupt`, which gevent then passes on to
+            # the main greenlet.
+            raise loop.interruption
 
     def _serve(self, pool: Pool) -> None:
         pool.calls.begin()

@@ -104,7 +104,10 @@ class Delivery(Message[V], Generic[V]):
 
     @property
     def fence(self) -> tuple[int, int]:
-        """The fence for `fence=message`, which rejects a write once the cursor has been lost."""
+        """The `(resource ID, token)` pair used when you pass `fence=message` to a write.
+
+        The write is rejected if the consumer has lost the cursor since this delivery.
+        """
         return self._async.fence
 
     def ack(self) -> None:

@@ -43,12 +43,13 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         fence: Fence | tuple[int, int] | None = None,
         lease: Lease | None = None,
     ) -> Any:
-        """Run a command. Without a timeout, it waits for as long as the session lasts.
+        """Run a command. Without `timeout` or the client's `operation_timeout_s`, it waits for as
+        long as the session lasts.
 
         Args:
             operation: The machine's method, or its name.
             *args: The operation's arguments, as plain data.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `operation_timeout_s`.
             fence: A grant that must still be held when the command is applied.
             lease: Act for this lease: the machine sees its number as `context.session`.
 
@@ -100,7 +101,7 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
             *args: The operation's arguments, as plain data.
             consistency: The consistency level.
             at_least: The oldest revision that the result may reflect.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `operation_timeout_s`.
 
         Returns:
             The result and the log index at which it was evaluated.

@@ -42,10 +42,12 @@ def _end_with_multiprocessing() -> None:
     """Make a process pool's child close its sessions, although it ends without running `atexit`."""
     for package in ("multiprocessing", "billiard"):  # billiard is Celery's fork of multiprocessing
         if f"{package}.util" in sys.modules:
-            util: Any = import_module(f"{package}.util")  # another thread may still be loading it
+            # `import_module` waits if another thread is still importing the module.
+            util: Any = import_module(f"{package}.util")
             if hasattr(util, "Finalize") and hasattr(util, "register_after_fork"):
                 _finalize_with(util, package, this_process())
-                # A forkserver's child forgets finalizers after it has loaded the main module.
+                # A forkserver's child clears its finalizers after it has loaded the main module, so
+                # register ours again after that.
                 util.register_after_fork(this_process(), partial(_finalize_with, util, package))
 
 
@@ -89,7 +91,7 @@ def _end_after_threads() -> None:
 
 
 def _end_with_last_thread() -> None:
-    """Let a child exit that was forked outside the main thread.
+    """If this process was forked from a non-main thread, stop our threads once no others run.
 
     Python never finalizes such a process. It lives until its last thread ends, daemon or not, so
     our threads must end after the application's.
@@ -140,7 +142,9 @@ def _end() -> None:
     if thread is None or thread.is_closing:
         return
     if this_process().awaits_jobs and this_caller().is_main:
-        return  # a signal has ended Python's wait for the grace period
+        # A signal has interrupted the jobs' grace period, so exit without waiting for them or
+        # closing the sessions.
+        return
 
     async def finish() -> None:
         # Stop the workers first, while their running jobs can still use the cluster normally.
@@ -165,7 +169,7 @@ def _end() -> None:
 
 
 def _stop_workers() -> bool:
-    """Close the queue workers, and return whether any has yet to end."""
+    """Tell the queue and schedule workers to stop, and return whether any has yet to end."""
     for pool in (pools := worker_pools()):
         pool.stop()
     return bool(pools)
@@ -180,7 +184,8 @@ async def _stop_holders() -> bool:
     blocked = [one for one in late if any(guard.is_in_call for guard in one.guards)]
     if await drain(lambda: blocked, CLOSE, 0):
         await wait_while(_still_held, LEAVE_WITHIN_S)
-    # Campaigns end last, because the other threads may use their terms as fences.
+    # Campaigns with an `on_lost` function end last, because the other threads may still pass their
+    # leadership terms as `fence=` to writes.
     terms = [one for one in _claims() if any(guard.has_epilogue for guard in one.guards)]
     late = await drain(lambda: terms, CLOSE, max(deadline - real_time.monotonic(), END_WITHIN_S))
     late += _still_held()

@@ -98,7 +98,7 @@ class Transaction:
         """Commit only if a grant is still held. Otherwise leaving the block raises `Fenced`.
 
         Args:
-            grant: A lock grant, leadership term or queue task.
+            grant: A lock grant, leadership term or queue task, or a mapping of several grants.
         """
         self._async.require(grant)
 

@@ -29,8 +29,9 @@ def silence() -> None:
 def applies_to_caller() -> bool:
     """Return whether background work that starts now needs the check for uvicorn.
 
-    It does not if the application appears to close the work itself: the work starts during the ASGI
-    lifespan's startup, or the application has its own SIGTERM handler.
+    The check is skipped if the application appears to close the work itself: the work starts during
+    the ASGI lifespan's startup, or the application has its own SIGTERM handler and does not run
+    under gunicorn.
     """
     if (server := _server()) is not None:
         is_in_lifespan = hasattr(server, "lifespan") and not server.started
@@ -40,9 +41,13 @@ def applies_to_caller() -> bool:
 
 
 async def warn_if_served(work: Loop) -> None:
-    """Wait up to two minutes for uvicorn to serve, and then warn unless that was silenced."""
+    """If uvicorn starts serving within two minutes, warn that SIGTERM will cut `work` off.
+
+    There is no warning if the work is closed first, or `silence()` has been called.
+    """
     for _ in range(_POLLS):
-        # Read this before `_SILENCED`: the lifespan silences the warning before serving starts.
+        # Read `started` before `_SILENCED`. The ASGI lifespan calls `silence()` before serving
+        # starts, so the opposite order could miss that call and warn wrongly.
         is_served = getattr(_server(), "started", False)
         if work.is_closed or this_process() in _SILENCED:
             return

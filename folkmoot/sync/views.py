@@ -1,4 +1,7 @@
-"""Live local views for threads. The event loop publishes states, which readers use directly."""
+"""The blocking form of `cached()`: a local copy of a resource that stays up to date.
+
+The event loop stores each new state on the view, where any thread reads it without waiting.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,10 @@ class _Connector:
         self._publish(Deferred(self._state))
 
     def follower(self) -> Follower:
-        """Return this process's follower, which the first call opens."""
+        """Return the object that keeps the view up to date in this process.
+
+        The first call loads the contents. Raises `ClosedError` if the view is closed.
+        """
         process = thread.this_process()
         if process not in self._followers and not self.is_closed:
             self.cluster.run(partial(self._join_load, process))
@@ -77,7 +83,7 @@ class _Connector:
             self._followers[process].close()
 
     async def unload(self) -> None:
-        """Drop this process's follower, so that the next read loads the view again."""
+        """Stop updating the view in this process, so that the next read loads it again."""
         await self._close()
         self._followers.pop(thread.this_process(), None)
         self.defer()
@@ -95,7 +101,8 @@ class _Connector:
             if not self.is_closed:
                 task.result()
         finally:
-            del task  # a cycle through its error would keep the resource open
+            # The task's error refers to this frame, and that cycle would keep the resource open.
+            del task
 
     def _forget_load(self, process: Process, task: asyncio.Task[None]) -> None:
         if self._loading.get(process) is task:
@@ -105,7 +112,8 @@ class _Connector:
         follower = self._make()._follower  # noqa: SLF001
         await follower.open()
         self._followers[process] = follower
-        # uWSGI forks without running Python's hooks, so there each read checks the process ID.
+        # uWSGI forks without running Python's hooks, so a child would keep reading its parent's
+        # last state. There, leave each read going through `follower()`, which detects the fork.
         if "uwsgi" not in sys.modules:
             follower.publish = self._publish
             self._publish(follower.state)

@@ -1,11 +1,11 @@
-"""Reads and writes on the direct path.
+"""Reads and writes that the calling thread sends itself, bypassing the event loop.
 
 The async proxy's own method runs in the calling thread, and hands its one operation to a
 `DirectCall`. There are three outcomes:
 
-    the reply arrives, and is committed     the method continues with it
-    nothing was published                   the method starts again in the event loop
-    anything else                           the loop adopts the operation, and the caller waits
+    the thread gets a usable reply in time  the method continues with it
+    nothing was sent                        the method starts again in the event loop
+    anything else                           the loop finishes the operation, and the caller waits
 
 `tools/generate_sync.py` lists the methods that qualify. Each sends exactly one operation, awaits
 nothing else, and has no effect before that.
@@ -44,19 +44,21 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 TIMEOUT_MIN_S = 0.05
-"""A call with a shorter timeout goes through the event loop, because the direct path waits up to
-`REPLY_WAIT_MS` for a reply regardless of the timeout.
+"""A call with a shorter timeout goes through the event loop, because a thread that uses the socket
+itself waits up to `REPLY_WAIT_MS` for a reply regardless of the timeout.
 """
 
 
 def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> Loan | None:
-    """Return the loan of a session's socket, or None if this call must go through the event
-    loop.
+    """Return the `Loan` that lets this thread use the session's socket while the loop sleeps.
+
+    Returns None if this call must go through the event loop.
     """
     if lane is None:
         return None
-    # Read the loan first. If the event loop then changes anything that is checked below, it has
-    # woken and ended this loan, so using the loan fails safely.
+    # Read `lane.loan`, the permission to use the socket, before the checks below. The event loop
+    # revokes that permission whenever it wakes. So if the loop changes any checked state
+    # afterwards, the attempt to send fails safely.
     loan = lane.loan
     if loan is None:
         lane.want()
@@ -65,7 +67,7 @@ def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> 
     if (
         process is not this_process()
         or loop is None
-        or loop.posted  # a direct call must not overtake an abandoned one
+        or loop.posted  # do not overtake work queued for the loop, such as a cancellation
         or client.now() >= loan.session.until
         or (client.telemetry is not None and client.telemetry.is_active)
         or loop.lock_type is not threading.Lock
@@ -187,8 +189,7 @@ class DirectCall(Exchange):
     def _check(self, timeout_s: float | None) -> float | None:
         """Return the given timeout, or else the client's default.
 
-        Raises `NeedsLoop` if the resource was deleted, or the timeout is too short for the direct
-        path.
+        Raises `NeedsLoop` if the resource was deleted, or the timeout is below `TIMEOUT_MIN_S`.
         """
         assert not self.results, f"a direct call on {self.resource!r} sent a second operation"
         if timeout_s is None:

@@ -9,13 +9,13 @@ from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 
 PUBLISHED, SENT, RECEIVED, STEPS = 2, 5, 7, 10
-"""The indexes of the publish, send and receive steps in `Loan.exchange`, and the number of
-steps.
+"""Indexes into the steps of `Loan.exchange`: recording the request as pending, sending it, and
+receiving the reply. `STEPS` is the number of steps.
 """
 
 
 class Exchange:
-    """One request that a calling thread sends on a borrowed socket.
+    """One request that a calling thread sends on the session's socket, bypassing the event loop.
 
     Subclasses implement `adopt`, for the case that the event loop has to finish the request.
     """
@@ -28,9 +28,10 @@ class Exchange:
 
     @property
     def is_published(self) -> bool:
-        """Whether the request was recorded on the loan, after which it is certain to be sent.
+        """Whether the request was stored in `Loan.pending`, so the caller must not send it again.
 
-        If the calling thread does not commit the result, the event loop finishes the request.
+        Unless the calling thread completes the request with `Loan.commit`, the event loop finishes
+        it.
         """
         return len(self.results) > PUBLISHED
 

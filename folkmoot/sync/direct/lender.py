@@ -1,4 +1,4 @@
-"""Lends idle sessions to callers for as long as the event loop sleeps."""
+"""Lets calling threads use the sockets of idle sessions while the event loop sleeps."""
 
 # ruff: noqa: SLF001 - this is the part of the session driver that only `folkmoot.sync` needs
 
@@ -21,12 +21,16 @@ if TYPE_CHECKING:
     from folkmoot.sync.direct.loan import Loan, Socket
 
 UNUSED_LOANS_MAX = 3
-"""After this many unused loans in a row, lending pauses."""
+"""The event loop backs off from lending a socket to calling threads once none has used it during
+this many of the loop's sleeps in a row.
+"""
 PAUSE_CALLS_MAX = 255
-"""The most calls that go through the event loop before the direct path is tried again."""
+"""The longest backoff: how many calls go through the event loop before calling threads again ask to
+use the socket themselves.
+"""
 WORTHWHILE_OPERATIONS = 4
-"""If a loan has completed this many operations, falling back to the event loop does not pause
-lending.
+"""If calling threads have completed this many operations on a socket during one sleep of the event
+loop, lending it to them has paid off. A call that then needs the loop causes no backoff.
 """
 
 
@@ -45,8 +49,9 @@ class Lane:
         self._pause = self._pause_left = 0
 
     def want(self) -> None:
-        """Ask for a loan when the event loop next sleeps. While lending is paused, only count the
-        call.
+        """Ask the event loop to lend the socket to calling threads when it next sleeps.
+
+        During a backoff, only reduce the number of calls for which the backoff still lasts.
         """
         if self._pause_left > 0:
             self._pause_left -= 1
@@ -55,10 +60,11 @@ class Lane:
             self._lender.wanted.add(self)
 
     def back_off(self) -> None:
-        """Record a wasted loan: a call needed the event loop after all, or no call came.
+        """Record that lending the socket was wasted: a call needed the event loop, or none came.
 
-        Repeated waste pauses lending for exponentially more calls. A loan that had already
-        completed `WORTHWHILE_OPERATIONS` resets the backoff instead.
+        Repeated waste pauses lending for exponentially more calls, up to `PAUSE_CALLS_MAX`. If
+        threads have completed `WORTHWHILE_OPERATIONS` since the socket was last lent, the backoff
+        is reset instead.
         """
         loan = self.loan
         if loan is not None and loan.progress[0] + loan.progress[1] >= WORTHWHILE_OPERATIONS:
@@ -71,8 +77,9 @@ class Lane:
     # These methods run in the event loop.
 
     def lend(self) -> bool:
-        """Lend the client's socket if the client is idle and eligible. Return whether it was
-        lent.
+        """Lend the socket to calling threads, if the client is idle and its connection allows that.
+
+        Returns whether the socket was lent.
         """
         client = self._client
         if self._loans_left <= 0 or not client.is_running:
@@ -96,8 +103,9 @@ class Lane:
         return True
 
     def take_back(self) -> None:
-        """End the loan, adjust the backoff, and let the client handle any work that has become
-        due.
+        """Take the socket back from the calling threads, because the event loop has woken.
+
+        Also adjust the backoff, and let the client handle any work that has become due.
         """
         client, loan = self._client, self.loan
         assert loan is not None, f"{client!r} is not lent"
@@ -120,8 +128,8 @@ class Lane:
 
 
 def _needs_loop(client: SessionDriver[Any]) -> bool:
-    """Return whether the client is in a state that only the event loop can handle, such as an
-    unreported loss, an open transaction or a close.
+    """Return whether the client is in a state that only the event loop can handle, such as a lost
+    grant that the application has not been told of, an open transaction or a close.
     """
     return bool(
         client.stopped_blocks
@@ -135,7 +143,9 @@ def _needs_loop(client: SessionDriver[Any]) -> bool:
 
 
 class Lender:
-    """Wraps the event loop's `select`, so that no callback or task ever runs during a loan."""
+    """Lends idle sessions' sockets to calling threads while the event loop sleeps in `select`, so
+    that no callback or task runs during a loan.
+    """
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self.wanted: set[Lane] = set()
@@ -147,7 +157,7 @@ class Lender:
 
     @classmethod
     def of(cls, selector: selectors.BaseSelector) -> Lender | None:
-        """Return a lender, or None where the direct path is not available."""
+        """Return a lender, or None without epoll, eventfd, CPython's GIL or compiled msgpack."""
         is_epoll = type(selector).__name__ == "EpollSelector" and hasattr(os, "eventfd")
         has_gil = sys.implementation.name == "cpython" and "t" not in getattr(sys, "abiflags", "")
         # One packer serves all threads, which only msgpack's C extension allows.

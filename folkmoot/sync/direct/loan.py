@@ -1,4 +1,5 @@
-"""One loan of a session and its socket, and the atomic steps of its borrowers.
+"""A loan: the period in which calling threads may use a session's socket, while the event loop
+sleeps. A thread that does so is a *borrower*.
 
 CPython runs signal handlers, and raises asynchronous exceptions, only between bytecodes. An
 *atomic step* is therefore a tuple of C functions that one C call runs in order. It takes `_lock`
@@ -55,7 +56,7 @@ class _PollEntry(ctypes.Structure):
 
 
 class Socket:
-    """The system calls on one connection, as C functions without arguments."""
+    """The system calls on one connection, prepared so that calling them runs no Python code."""
 
     def __init__(
         self, link: ProtocolLink, descriptor: int, epoll: select.epoll, wakeup_fd: int
@@ -95,9 +96,7 @@ class Loan:
         self.progress = self.session.start
         self.pending: Exchange | None = None
         self.was_adopted = False
-        """Whether the loan ended with an unfinished request, which the event loop then took
-        over.
-        """
+        """Whether the event loop woke during a calling thread's request, and took it over."""
         self.claims: dict[Claim, None] = {}
         self._socket = sock
         self._turns = {self.progress: True}
@@ -109,8 +108,8 @@ class Loan:
     def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bool:
         """Send a request and wait briefly. Return whether a reply arrived that the request accepts.
 
-        Nothing is sent if the loan has ended, or if another request has been sent since the caller
-        read `progress`. Otherwise `before` runs just before the send.
+        Nothing is sent if the event loop has taken the socket back, or if another request has been
+        sent since the caller read `progress`. Otherwise `before` runs just before the send.
         """
         sock, frame, results = self._socket, exchange.request.frame, exchange.results
         exchange.sent_at = self.client.now()
@@ -132,7 +131,7 @@ class Loan:
         return exchange.request.accept(sock.received[: results[RECEIVED]].tobytes())
 
     def commit(self, exchange: Exchange, *changes: Step) -> bool:
-        """Complete the pending exchange, and apply `changes` in the same atomic step.
+        """Mark the answered request as complete, and run `changes` in the same atomic step.
 
         Returns False, and changes nothing, if the event loop has already taken the request over.
         """
@@ -164,7 +163,9 @@ class Loan:
             try:  # not `suppress`, in which a signal handler could run with the lock held
                 self._release()
             except RuntimeError:
-                pass  # no step has failed: this is a signal handler's exception
+                # The lock was not held, so the error came from a signal handler and not from a
+                # step.
+                pass
             else:
                 if isinstance(error, OSError):
                     return  # the event loop will get the same socket error, and handle it
@@ -173,7 +174,11 @@ class Loan:
     # This method runs in the event loop.
 
     def end(self) -> None:
-        """Take the session back, with the borrower's claims and its unanswered request."""
+        """Return the session to the event loop, interrupting any thread that waits for a reply.
+
+        The loop takes over the locks that threads acquired while it slept and still hold, and any
+        unfinished request.
+        """
         sock = self._socket
         if not self._lock.acquire(blocking=False):
             os.eventfd_write(sock.wakeup_fd, 1)
@@ -182,7 +187,9 @@ class Loan:
         self.session.end(self.progress)
         for claim in self.claims:
             claim.open()
-        exchange, self.pending = self.pending, None  # a cycle would keep its resource open
+        # Clear `pending`, or its reference cycle with this object would keep the request's resource
+        # open.
+        exchange, self.pending = self.pending, None
         if exchange is not None:
             self.was_adopted = True
             results = exchange.results

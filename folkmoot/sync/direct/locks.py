@@ -1,8 +1,9 @@
-"""Acquiring a free lock, and releasing it, on the direct path.
+"""Acquires a free lock, and releases it, from the calling thread while the event loop sleeps.
 
-The borrower builds an ordinary `Claim` that no other thread knows, and the commit publishes it. The
-event loop enters it into the request table when the loan ends, before it handles any event. A lock
-that is not free, and a release after the loop has woken, continue in the loop as usual.
+The thread builds an ordinary `Claim`, which no other thread sees until `commit()` adds it to
+`Loan.claims`. The event loop enters the claim into the client's request table when it wakes, before
+it handles any event. A lock that is not free, and a release after the loop has woken, continue in
+the loop as usual.
 """
 
 from __future__ import annotations
@@ -92,12 +93,14 @@ class DirectAcquire(Exchange):
         call.finished()
         claim.answer = token
         claim.grant(token)
-        claim.fence = request.resource_id, token  # the handle learns its ID only in the commit
+        # Use the request's resource ID, since the resource handle may not have it until `commit()`.
+        claim.fence = request.resource_id, token
         return Grant(claim) if claim.is_held else None
 
     def commit(self) -> bool:
-        """Record the held claim on the loan. Return False if the event loop has taken the request
-        over.
+        """Record the acquired lock in `Loan.claims`, for the event loop to track when it wakes.
+
+        Returns False if the loop has already taken the request over.
         """
         loan = self._loan
         hold = partial(loan.claims.setdefault, self._claim)
@@ -139,7 +142,8 @@ class DirectAcquire(Exchange):
             await acquisition.finish(self._resend)
         except BaseException as error:
             acquisition.give_up()
-            # During a close or hand-over, delay the error, which could end the program too early.
+            # If a close or hand-over is in progress, wait for its outcome before raising. The error
+            # could otherwise end the program in the middle of it.
             if isinstance(error, GrantLost | OperationTimeout):
                 await client.decided()
             raise
@@ -157,8 +161,9 @@ class DirectAcquire(Exchange):
 
 
 class DirectRelease(Exchange):
-    """A release that the calling thread sends itself. The lock must have been acquired during the
-    same loan of the socket.
+    """A lock release that the calling thread sends itself, bypassing the event loop.
+
+    This works only if the lock was acquired in the same way, and the loop has not woken since.
     """
 
     __slots__ = ("_claim", "_loan", "_settling")

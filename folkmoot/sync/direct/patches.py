@@ -15,7 +15,7 @@ DIRECT_METHODS = (
     *("set", "create", "replace", "get_and_set", "touch", "pop", "delete", "discard"),
     *("add", "get_and_add", "compare_and_set", "put", "publish", "hold", "acquire"),
 )
-"""The names of the async methods that a direct call runs or stands in for."""
+"""The async proxy methods that a thread runs itself, or skips, when it bypasses the event loop."""
 
 
 class Methods:
@@ -49,12 +49,14 @@ _shared: Callable[[tuple[type, ...]], Methods] = cache(Methods)
 
 
 def methods_of(proxy: object) -> Methods:
-    """Return the methods that a direct call of this proxy can run."""
+    """Return the cached object that checks this proxy's class for patched methods."""
     return _shared((type(proxy), type(getattr(proxy, "__dict__", {}).get("_map", proxy))))
 
 
 def _is_foreign(member: object) -> bool:
     if type(member) is not FunctionType:
         return True
-    module = member.__globals__.get("__name__", "")  # `functools.wraps` copies `__module__`
+    # `__module__` would not reveal a wrapper, because `functools.wraps` copies it from the
+    # original.
+    module = member.__globals__.get("__name__", "")
     return not module.startswith("folkmoot.")

@@ -95,8 +95,8 @@ class Grant:
         self._process = self._holder.process
         self._entered: Block | None = None
         self._loan = _loan
-        """If the thread acquired the grant directly, the loan of the socket that it used. The
-        release can bypass the event loop only while the same loan lasts.
+        """The `Loan` of the session's socket, if the thread acquired the grant without the event
+        loop. The release can bypass the loop too, but only if the loop has not woken since.
         """
         self._forgotten: finalize[..., Any] | None = None
         if self._holder.claim.scope is not None:
@@ -128,8 +128,8 @@ class Grant:
     def lost(self) -> threading.Event:
         """An event that is set when the grant is lost, but not when it is released.
 
-        It is also set in a forked child, which inherits no grants, and when the program exits while
-        a daemon thread holds the grant.
+        It is also set in a forked child, which inherits no grants, and whenever the holder is asked
+        to stop, as when the program exits while a daemon thread holds the grant.
         """
         if self._process is not this_process():
             gone = Lost()  # a new event, so that the parent's callbacks do not run here
@@ -185,7 +185,8 @@ class Grant:
     def __enter__(self) -> Self:
         undo = unless_left(self)
         self.check()
-        # If a block is already open, `enter` raises below, and that block must keep the grant.
+        # If the grant is already in a `with` block, `enter()` raises below. Register no undo in
+        # that case, because the first block must keep the grant.
         if self._holder.block is None:
             undo.append(self.abandon)
         self._entered = self._holder.enter()
@@ -193,7 +194,10 @@ class Grant:
         return self
 
     def _confirm_entry(self) -> None:
-        """Leave and raise if a loss, close or hand-over came just before the critical section."""
+        """Exit the critical section that has just begun, and raise, if the grant is no longer held.
+
+        It may have been lost during the entry, or revoked by a close or hand-over in progress.
+        """
         claim = self._holder.claim
         if claim.client.leaving is not None:
             self._cluster.clean_up(self._holder.report_late_entry)
@@ -256,8 +260,9 @@ class Grant:
         await self.before_release(caller, has_returned=True)
         await self._async.release()
 
-    # For the rest of `folkmoot.sync`, not for applications. The blocking methods avoid keyword-only
-    # parameters, for which `@instead` would add a wrapper: one more place for Ctrl-C to arrive.
+    # The members below are for the rest of `folkmoot.sync`, not for applications. The blocking
+    # methods avoid keyword-only parameters, for which `@instead` would add a wrapper: one more
+    # place for Ctrl-C to arrive.
 
     @property
     def is_entered(self) -> bool:
@@ -265,7 +270,7 @@ class Grant:
         return self._process is this_process() and self._holder.block is not None
 
     def enter_lease(self, lost: Lost) -> None:
-        """Enter the grant as a lease's `with` block, and report a loss to the lease's event."""
+        """Enter the grant that represents `with lease:`, and set `lost` if the grant is lost."""
         self._holder.report_to(lost)
         self.__enter__()
 
@@ -278,7 +283,11 @@ class Grant:
         self._confirm_entry()
 
     def note_use(self) -> None:
-        """Make close and exit also wait for the calling thread, if this is a transferable mutex."""
+        """Make a close or the program's exit also wait for this thread to release the grant.
+
+        This applies only to a grant from `acquire()` on a non-reentrant mutex, which any thread may
+        release.
+        """
         self._holder.note_use()
 
     async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
@@ -332,7 +341,7 @@ class Term(Grant, Generic[V]):
         return self._cluster.run(lambda: self._async.proclaim(value, timeout=timeout))
 
     def resign(self) -> None:
-        """End the term now, like `release()`. The rest of the block runs unguarded."""
+        """End the term now, like `release()`. Any `with` block continues, without leadership."""
         self.release()
 
 
@@ -389,10 +398,13 @@ class Task(Grant, Generic[V]):
         self._cluster.clean_up(self._async.put_back)
 
     async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
-        """Record how the job ended: one that knew of a request to stop may have returned halfway.
+        """Record whether the job's code returned, and whether it may have known that it had to
+        stop.
 
-        If the program is exiting without this thread, put an unfinished job back and end the
-        thread.
+        Code that knew may have returned halfway, so its job does not count as finished.
+
+        If the program is exiting and `caller` is not the main thread, put an unfinished job back
+        and end that thread.
         """
         task = self._async
         task._has_returned = has_returned  # noqa: SLF001

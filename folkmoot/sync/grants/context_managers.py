@@ -44,7 +44,7 @@ G = TypeVar("G", bound=Grant)
 
 @instead({"async with": "with ... as held:", "await": "with ... as held:"})
 class Guarded(Generic[G]):
-    """A single-use context manager that acquires a grant and guards its block."""
+    """A single-use context manager that acquires a grant on entry, and releases it on exit."""
 
     _on_collection: Callable[[], object] = int
     """Called when this object is garbage collected. It warns that the object was never entered,
@@ -72,7 +72,7 @@ class Guarded(Generic[G]):
         self._on_collection = partial(warnings.warn, text, RuntimeWarning)
 
     def obtain(self) -> G:
-        """Acquire the grant without guarding a block.
+        """Acquire the grant without entering a `with` block.
 
         Returns:
             The grant. You must enter or release it.
@@ -123,7 +123,7 @@ class Locks:
         self._stack = ExitStack()
 
     def obtain(self) -> locks.Grants[Grant]:
-        """Acquire all the locks without guarding a block. Prefer `with`.
+        """Acquire all the locks without entering a `with` block. Prefer `with`.
 
         Returns:
             The grants, keyed by lock name. You must release each one.

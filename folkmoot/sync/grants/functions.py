@@ -71,7 +71,10 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
 
 
 async def run_under(grant: G, function: Callable[[G], R]) -> R:
-    """Call `function(grant)` as the grant's block, in the thread that waits for this task."""
+    """Call `function(grant)` in the application thread that waits for this task.
+
+    Losing the grant interrupts the function's calls to the cluster, as it does in a `with` block.
+    """
     holder = grant._holder  # noqa: SLF001
     return await holder.run(
         lambda: finished_answer(function, call_hook.current.call(function, grant))
@@ -84,8 +87,8 @@ def call_under(
     """Adapt a blocking function to an async `run()` method, which calls it with each grant.
 
     The adapter wraps the async grant in `kind`, and runs `function(grant)` as the grant's block in
-    the thread that called `run()`. If the program is exiting without that thread, the adapter puts
-    the grant back and ends the thread instead.
+    the thread that called `run()`. If the program is exiting and that is not the main thread, the
+    adapter puts the grant back and ends the thread instead.
     """
 
     async def run_guarded(counterpart: Any) -> R:

@@ -36,8 +36,8 @@ class Holder(Guard):
     _block: ref[Block] | None = None
     _calls_when_asked: frozenset[object] | None = None
     _users: set[ref[Caller]] | None = None
-    """The threads that have used the grant. None unless it belongs to a mutex that any thread may
-    release.
+    """The threads that have used the grant. None unless it came from `acquire()` on a non-reentrant
+    mutex, which any thread may release.
     """
 
     def __init__(self, grant: Grant, acquirer: Caller) -> None:
@@ -122,10 +122,10 @@ class Holder(Guard):
             self._users.add(ref(this_caller(), self._users.discard))
 
     def note_check(self) -> None:
-        """For a mutex without a block, record that the calling thread has tested the grant.
+        """For a grant from `mutex.acquire()`, record that this thread has checked that it is held.
 
-        A loss does not interrupt such a thread's calls, so a failed test counts as noticing the
-        loss.
+        Losing such a grant does not interrupt the thread's calls, so a failed check counts as
+        noticing the loss.
         """
         if self.role is Role.MUTEX:
             self.note_use()
@@ -133,7 +133,10 @@ class Holder(Guard):
                 self.lost.was_seen = True
 
     def close_block(self) -> None:
-        """Stop interrupting the thread's calls. Safe from any thread, and idempotent."""
+        """Mark the grant's `with` block as left, so that losing the grant interrupts no later call.
+
+        Safe from any thread, and idempotent.
+        """
         if (block := self.block) is not None:
             self.process.blocks.leave(block)
 
@@ -166,18 +169,18 @@ class Holder(Guard):
         self.has_epilogue = True
 
     def rest(self) -> None:
-        """Record that the thread no longer works under the grant, which stays held."""
+        """Record that the thread no longer works under the grant. This does not release it."""
         self.role = Role.LISTENER
 
     def ask_to_stop(self) -> None:
-        """Set `lost`, and let calls continue."""
+        """Set the `lost` event, without interrupting the thread's calls to the cluster."""
         if self._calls_when_asked is None:
             self._calls_when_asked = self._calls()
         self._count_stop()
         super().ask_to_stop()
 
     def stop(self) -> None:
-        """Set `lost`, and report the loss to the calls inside the block."""
+        """Set the `lost` event, and report a lost grant to the calls inside its `with` block."""
         self._count_stop()
         super().stop()
         block = self.block
@@ -194,8 +197,8 @@ class Holder(Guard):
             self.runner.stops += 1
 
     def on_final(self) -> None:
-        """Detach from an ended claim whose grant was never entered and has no `on_lost` of a
-        campaign.
+        """Detach from the ended claim if the thread only acquired the grant and never entered it,
+        unless the `on_lost` function of a campaign has to run.
 
         The cycle between the claim and this holder would otherwise keep the resource open.
         """
@@ -221,7 +224,7 @@ class Holder(Guard):
         return state in GRANTED and ending is not None and ending.cause in ORDERLY
 
     def note_interruption(self) -> None:
-        """Record that a call in the block has raised the loss."""
+        """Record that the thread knows it has to stop, because a call has raised `GrantLost`."""
         self.lost.was_seen = True
 
     def _calls(self) -> frozenset[object]:

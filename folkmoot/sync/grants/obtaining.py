@@ -162,9 +162,9 @@ def _async_waitable(what: Any) -> Any:
 def release_through(proxy: Proxy[Any], grant: object) -> None:
     """Implement `proxy.release(grant)`.
 
-    Without a grant, that normally releases the one that the calling thread acquired. A finalizer in
-    the event loop's thread has acquired none, so it releases the client's grant on this resource
-    that is outside any `with` block. It raises `NotHeld` unless there is exactly one.
+    If `grant` is None, this normally releases the grant that the calling thread acquired. A
+    finalizer in the event loop's thread has acquired none, so it releases the client's grant on
+    this resource that is outside any `with` block. It raises `NotHeld` unless there is exactly one.
     """
     if grant is None and is_in_loop():
         resource = proxy._async._resource  # noqa: SLF001

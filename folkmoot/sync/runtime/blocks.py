@@ -43,7 +43,9 @@ _MODULE_KINDS = _ModuleKinds()
 
 
 class Cleanup(Protocol):
-    """Decides whether a block that was told to stop may make its final calls."""
+    """Decides whether code in a grant's `with` block may still call the cluster to clean up, after
+    it was told to stop.
+    """
 
     @property
     def is_aware(self) -> bool:
@@ -59,8 +61,9 @@ class Cleanup(Protocol):
 
 
 class Block:
-    """An open `with` block. Between calls, only its context manager holds a strong reference to
-    it.
+    """The `with` block of a grant or topic cursor.
+
+    Only its context manager and the calls in progress inside it hold strong references to it.
     """
 
     __slots__ = (
@@ -84,7 +87,9 @@ class Block:
         consumer.
         """
         self.why_lost = why_lost
-        """Returns the error that calls inside the block raise, or None while all is well."""
+        """Returns the error for calls in the block to raise if its grant is lost, otherwise
+        None.
+        """
         self.cleanup: Cleanup | None = None
         self.job = _current_job()
         self.generators = _entering_generators()
@@ -96,13 +101,15 @@ class Block:
 
 
 class Blocks:
-    """The open blocks of one process. Each change is one atomic step, so it needs no lock."""
+    """One process's open `with` blocks of grants and cursors. Changes are atomic, without a
+    lock.
+    """
 
     def __init__(self) -> None:
         self._in_generators: set[ref[Block]] = set()
 
     def enter(self, block: Block) -> None:
-        """Open a block around the calling code."""
+        """Record that the calling code has entered this `with` block."""
         entered = _ENTERED.get()
         _ENTERED.set((*map(ref, _still_open(entered)), ref(block)) if entered else (ref(block),))
         block.is_open = True
@@ -116,11 +123,11 @@ class Blocks:
             self._in_generators.discard(ref(block))
 
     def may_enclose(self) -> bool:
-        """Return False if no block can enclose the calling code."""
+        """Return False if the calling code is certainly outside all recorded `with` blocks."""
         return bool(_ENTERED.get() or self._in_generators)
 
     def enclosing(self, thread: object) -> list[Block]:
-        """Return the blocks around the calling code."""
+        """Return the open `with` blocks of grants and cursors that the calling code is inside."""
         entered = _ENTERED.get()
         found = _still_open(entered) if entered else []
         if found:
@@ -167,7 +174,8 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
                 # The request was set in another context, of which this one is a copy.
                 pass
         request = request or _Request(thread)
-        THREAD_REQUEST.set(None)  # or the token would keep the previous request alive
+        # Clear the variable first: the token from the next `set()` keeps the old value alive.
+        THREAD_REQUEST.set(None)
         request.token = THREAD_REQUEST.set(request)
 
 

@@ -87,7 +87,7 @@ class Call(Generic[R]):
     ) -> None:
         self.blocks = blocks
         """The `with` blocks around the calling code. Losing one of their grants interrupts the
-        call.
+        call, unless it is a release or other permitted cleanup.
         """
         self.error: BaseException | None = None
         self._caller = caller
@@ -103,14 +103,18 @@ class Call(Generic[R]):
         ends.
         """
         self._previous_undone: asyncio.Event | None = None
-        """If the thread's previous call was abandoned, the event that is set once it is undone."""
+        """If the thread stopped waiting for its previous call, as after Ctrl-C, an event that is
+        set once that call's effects have been undone.
+        """
         self._undone: asyncio.Event
-        """Exists only after `abandon()`. Set once the call has sent the command that withdraws its
-        request or releases its grant.
+        """Exists only after `abandon()`. Set once the call has ended, and has sent any command that
+        is needed to withdraw its request or release its grant.
         """
         self._is_abandoned = False
         self._is_cleanup = False
-        """Whether the calling thread already knows that an enclosing block has to stop."""
+        """Whether the thread already knows that the grant of an enclosing `with` block is lost or
+        revoked, so that this call counts as part of its cleanup.
+        """
         self._is_finished = False
         self._callback: Callable[[], None] | None = None
         self._callback_done: asyncio.Event | None = None
@@ -175,8 +179,9 @@ class Call(Generic[R]):
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
         _CURRENT_CALL.set(ref(self))
-        # The context may have been copied during a direct call, which is either finishing here or
-        # was interrupted by a signal handler. This task must not send operations through that call.
+        # The context may have been copied while the thread was bypassing the event loop with a
+        # `DirectCall`. That call is either finishing here or was interrupted by a signal handler.
+        # This task must not send operations through it.
         if DIRECT_CALL.get() is not None:
             DIRECT_CALL.set(None)
         if self.blocks:
@@ -190,7 +195,8 @@ class Call(Generic[R]):
             self.error = self._interruption
             if self.error is None:
                 with anyio.CancelScope() as self._scope:
-                    # Even an abandoned call starts, since it may have a release to send.
+                    # Start the function even if the thread has stopped waiting, since it may have a
+                    # release to send.
                     if self._is_abandoned:
                         self._scope.cancel()
                     self._value = await self._function()
@@ -199,7 +205,7 @@ class Call(Generic[R]):
         except asyncio.CancelledError as error:
             self.error = (
                 ended_error() if self._thread.is_closing else error
-            )  # except at exit, the application's own code has raised it
+            )  # unless the loop is closing at exit, application code raised this cancellation
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
         if self.blocks:
@@ -228,8 +234,9 @@ class Call(Generic[R]):
             await undone.wait()
 
     def _open_gate(self) -> None:
-        """Wake the calling thread. An interrupted thread may have left the gate released
-        already.
+        """Wake the calling thread by releasing the lock that it waits on.
+
+        The lock may already be released, if the thread was interrupted before an earlier wake-up.
         """
         if self._gate.locked():
             self._gate.release()
@@ -265,9 +272,9 @@ class Call(Generic[R]):
             if self._undo is not None and self.error is None:
                 await self._undo(self._value)
         finally:
-            # The undo may only have posted a release. That release becomes a task, which sends the
-            # command in its first step. Take the same two hops, so that `_undone` is set
-            # afterwards.
+            # The undo may only have queued a release with `post`. The loop then creates a task,
+            # which sends the command one iteration later. Going through both `post` and `call_soon`
+            # ensures that `_undone` is set after that.
             with suppress(ClosedError):
                 self._thread.post(partial(self._thread.loop.call_soon, self._undone.set))
 
@@ -314,7 +321,7 @@ class Call(Generic[R]):
         return outcome[0]
 
     def _on_loss(self, error: FolkmootError) -> None:
-        """Interrupt the call because an enclosing block was told to stop.
+        """Interrupt the call because the grant of an enclosing `with` block was lost or revoked.
 
         If the thread already knew that it had to stop, the call is a cleanup and may be allowed to
         continue.
@@ -325,8 +332,10 @@ class Call(Generic[R]):
             self.interrupt(error)
 
     def _notice_loss(self) -> None:
-        """Interrupt the call if an enclosing grant is lost, unless the block admits it as a
-        cleanup.
+        """Interrupt the call if the grant of an enclosing `with` block is lost or revoked.
+
+        The call continues if the thread already knows that, and `Cleanup.admit()` allows it to
+        clean up.
 
         This also checks the grants' deadlines, because the event loop's timers may not have fired
         yet.
@@ -352,7 +361,7 @@ would free calls, and new calls could not reuse memory that is still in the CPU 
 
 
 def present_call() -> Call[Any]:
-    """Return the call for which this task of the event loop works."""
+    """Return the blocking call that the event loop's current task is running for a thread."""
     call = _CURRENT_CALL.get()()
     assert call is not None, "a call lives while its task does"
     return call

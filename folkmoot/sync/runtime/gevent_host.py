@@ -29,7 +29,9 @@ _Local: Any = import_module("gevent.local").local
 _Selector: Any = import_module("gevent.selectors").GeventSelector
 
 _KEEP_ALIVE_S = 3600.0
-"""Every wait has a timer, because a hub with no pending event raises `LoopExit`."""
+"""The timeout that an unlimited wait repeats. Without a timer, gevent's hub could have no pending
+event, and would raise `LoopExit`.
+"""
 
 
 def _call_in(hub: Any, function: Callable[..., object], *args: object) -> None:
@@ -38,7 +40,9 @@ def _call_in(hub: Any, function: Callable[..., object], *args: object) -> None:
 
 
 class _GreenGate:
-    """A gate that blocks only the waiting greenlet."""
+    """A wake-up signal that any thread can send. Waiting for it blocks only the current
+    greenlet.
+    """
 
     __slots__ = ("_event", "_hub", "_is_locked")
 
@@ -65,7 +69,8 @@ class _GreenGate:
 
 def _new_gate() -> Gate:
     hub = _gevent.get_hub()
-    # Signal handlers and finalizers may run in the hub itself, which cannot switch away.
+    # Signal handlers and finalizers may run in gevent's hub, which cannot yield to wait. They get a
+    # native lock, which blocks the whole thread.
     return native.closed_lock() if _gevent.getcurrent() is hub else _GreenGate(hub)
 
 

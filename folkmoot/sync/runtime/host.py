@@ -103,7 +103,9 @@ class Host:
         self.local: Any = _Callers()
         """Thread-local storage whose `caller` attribute is the current thread's `Caller`."""
         self.new_gate: Callable[[], Gate] = native.closed_lock
-        """Returns a locked gate for the caller to wait in."""
+        """Returns a new, locked lock, on which the caller waits until another thread releases
+        it.
+        """
 
     def new_selector(self) -> selectors.BaseSelector:
         """Create the event loop's selector, in the loop's thread."""

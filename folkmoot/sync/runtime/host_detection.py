@@ -10,7 +10,10 @@ from folkmoot.sync.runtime.host import Host
 
 
 def detect_host() -> Host:
-    """Return the host that matches the current monkey patches. Raises UsageError for eventlet."""
+    """Return the adapter for greenlets if gevent has patched this process, or else for threads.
+
+    Raises UsageError if eventlet has patched `select`, `socket` or `thread`.
+    """
     patched = getattr(sys.modules.get("eventlet.patcher"), "already_patched", ())
     if found := [module for module in ("select", "socket", "thread") if module in patched]:
         raise UsageError(

@@ -23,8 +23,8 @@ WAITING_MAX = 10_000
 LOG_WITHIN_S = 0.5
 """How long an exit or a fork waits for the queued log records to be handled."""
 _LOGGERS = (*loggers.ALL, loggers.event_loop)
-"""Every logger that the event loop uses. Each needs the filter, as child loggers do not inherit
-it.
+"""Every logger that the event loop uses. `LogForwarder` is added to each as a filter, because child
+loggers do not inherit filters.
 """
 _NAME = "folkmoot.sync logs"
 
@@ -69,7 +69,7 @@ class LogForwarder(logging.Filter, ABC):
         loggers.general.warning("log records were dropped: a log handler is blocked or too slow")
 
     def flush(self, timeout_s: float) -> None:
-        """Wait for the queued records, unless a handler is still stuck since the last flush."""
+        """Wait up to `timeout_s` for the queued log records, unless an earlier flush is pending."""
         self._flush(self._host.new_gate(), timeout_s)
 
     def close(self, timeout_s: float) -> None:

@@ -45,7 +45,8 @@ class _Loop(asyncio.SelectorEventLoop):
     from the selector that both processes share.
     """
 
-    time = staticmethod(real_time.monotonic)  # a frozen clock must not stop heartbeats and timeouts
+    # Use the real clock, so that a test that freezes time does not stop heartbeats and timeouts.
+    time = staticmethod(real_time.monotonic)
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._process = os.getpid()
@@ -62,9 +63,13 @@ class LoopThread:
         self.host = host
         self.loop: asyncio.AbstractEventLoop
         self.is_ending = False
-        """Whether the program is exiting, and no longer waits for other threads."""
+        """Whether the program's exit has begun to stop the threads that Python does not wait
+        for.
+        """
         self.is_closing = False
-        """Whether the sessions are being closed at exit."""
+        """Whether the sessions are being closed at exit, or the loop has stopped because the
+        process closed its file descriptors.
+        """
         self.lock_type = threading.Lock
         """The value of `threading.Lock` when the loop started, to detect later monkey-patching."""
         self.posted: deque[Callable[[], object]] = deque()
@@ -87,7 +92,7 @@ class LoopThread:
         self._resumed = native.SimpleQueue[None]()
         self._stopping: asyncio.Event
         self._started = native.SimpleQueue[Exception | None]()
-        # Start forwarding before the thread, because asyncio logs when it creates a loop.
+        # Forward logs before starting the thread, because asyncio logs when it creates a loop.
         self.logs = forward_logs(host, lambda: self.is_here)
         self._thread = native.new_thread(self._run, "folkmoot.sync")
         try:

@@ -42,13 +42,13 @@ class Lost(Event):
 
     def __init__(self, is_lost: Callable[[], bool] = bool) -> None:
         self._is_lost = is_lost
-        """Tests for the loss directly, including the grant's deadline. After the process was
-        suspended, the holding thread may run before the event loop has set the flag.
+        """Returns whether the grant is lost or past its deadline. `_flag` is not enough: after the
+        process was suspended, the holding thread may run before the event loop has set it.
         """
         self._flag = False
         self.was_seen = False
-        """Whether the application has seen the event set, been woken by it, or had a callback
-        started.
+        """Whether the application knows of the event: it has seen the event set, been woken by it,
+        had a callback started, or learned of the lost grant from a failed call or check.
         """
         self._gates: set[Gate] = set()
         """The locks on which threads are blocked in `wait()`, one for each thread."""
@@ -104,7 +104,8 @@ def _starter(host: Host, callback: object, function: Callable[[], object]) -> Ca
     Two otherwise silent failures are logged under the name of `callback`: the thread cannot start,
     or it calls `sys.exit()` while the main thread is running.
     """
-    is_thread = not host.starts_greenlets  # gevent passes an exit on to the main greenlet
+    # A greenlet's `sys.exit()` needs no warning, because gevent passes it on to the main greenlet.
+    is_thread = not host.starts_greenlets
 
     def run() -> None:
         try:

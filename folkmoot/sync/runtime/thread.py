@@ -67,8 +67,9 @@ def run(
     result.
 
     Raises `GrantLost` if the grant of an enclosing block is lost, unless `is_interruptible` is
-    false. Raises `UsageError` in the event loop's own thread. Once the program's exit is closing
-    the sessions, any error in a thread other than the main one ends that thread silently.
+    false or the thread is allowed to clean up (see `Call._notice_loss`). Raises `UsageError` in the
+    event loop's own thread. Once the program's exit is closing the sessions, any error in a thread
+    other than the main one ends that thread silently.
     """
     process = this_process()
     thread = process.thread or process.start()
@@ -100,7 +101,7 @@ def run(
 
 
 def evaluate(function: Callable[[], R]) -> R:
-    """Call `function()` in the event loop, and return its result.
+    """Call the regular function `function()` in the event loop, and return its result.
 
     This is cheaper than `run`, because it creates no task. The function must not acquire anything
     that needs releasing: if the caller is interrupted, the function still runs and its result is
@@ -223,5 +224,5 @@ def is_in_trio() -> bool:
     """Whether a trio task runs in this thread. trio must be in `sys.modules`."""
     try:
         return bool(sys.modules["trio"].lowlevel.in_trio_task())
-    except AttributeError:  # another thread is still loading it
+    except AttributeError:  # another thread is still importing trio
         return False

@@ -43,10 +43,12 @@ from folkmoot.sync.runtime import thread
 R = TypeVar("R")
 
 LINGER_S = 10.0
-"""How long a session waits for the next job after its last copy was garbage collected."""
+"""How long a shared session stays open after the last unpickled cluster that used it was garbage
+collected, so that a process pool's next job can reuse it.
+"""
 
 _MEMBER: ContextVar[Member | None] = ContextVar("folkmoot_member", default=None)
-"""The copy whose call the running task performs."""
+"""The unpickled copy of a cluster on whose behalf the current task runs, if any."""
 _SHARES: WeakValueDictionary[object, _Share] = WeakValueDictionary()
 _SIBLINGS: WeakValueDictionary[object, WeakSet[Any]] = WeakValueDictionary()
 """Groups the shared clients whose addresses and settings differ only in the session lifetime, such
@@ -60,7 +62,7 @@ class _Share:
     def __init__(self, cluster: AsyncCluster) -> None:
         self.session = Session(cluster)
         self.members: set[Member] = set()
-        """The members that are open and have not been moved to another session."""
+        """The copies of the cluster that are open and have not moved to another session."""
         self.owners: WeakKeyDictionary[Request, Member] = WeakKeyDictionary()
         self.is_retired = False
         self._linger: asyncio.TimerHandle | None = None
@@ -76,22 +78,22 @@ class _Share:
         return not (self.is_retired or session.has_failed or has_ended)
 
     def _record(self, request: Request) -> None:
-        # No single copy owns a `Feed` or a `LeaseState`. They serve the whole client, and end with
-        # their last user.
+        # No single copy of the cluster owns a `Feed` or a `LeaseState`. They serve the whole
+        # client, and end with their last user.
         if (member := _MEMBER.get()) is not None and not isinstance(request, Feed | LeaseState):
             self.owners.setdefault(request, member)
             member.note_request(request)
 
     def is_busy_besides(self, member: Member | None) -> bool:
-        """Return whether closing the session could disturb any copy other than `member`."""
+        """Return whether closing the session could disturb any cluster copy other than `member`."""
         others = self.members - {member}
         in_transaction = bool(others and self.session.cluster.client.transactions)
         return in_transaction or any(other.is_busy for other in others)
 
     def close_if_unused(self) -> None:
-        """Close a retired session once all its members are idle.
+        """Close the session if it is retired (takes no new cluster copies) and its copies are idle.
 
-        A session that is not retired closes after it has had no members for `LINGER_S`.
+        A session that is not retired closes after it has had no copies for `LINGER_S`.
         """
         if self.is_retired and not self.is_busy_besides(None):
             self.members.clear()
@@ -122,7 +124,8 @@ class Member(Session):
         self._has_session_state = False
         self._is_used = self._is_closing = self._has_ended = False
         share.members.add(self)
-        if share.is_retired:  # the event loop may have retired the session since the check above
+        # The event loop may have closed the session to new copies since the check above.
+        if share.is_retired:
             share.members.discard(self)
 
     @property
@@ -132,41 +135,41 @@ class Member(Session):
 
     @property
     def is_direct(self) -> bool:
-        """Always false: every call must go through `perform`, which attributes it to this copy."""
+        """Always false: each call needs `perform()` to record which cluster copy has made it."""
         return False
 
     @property
     def must_be_replaced(self) -> bool:
-        """Whether the copy has to join another session."""
+        """Whether this cluster copy is open, but its session has dropped it or failed to start."""
         share = self._share
         return not self.is_closed and (self not in share.members or share.session.has_failed)
 
     @property
     def state(self) -> ConnectionState:
-        """The state of the shared session, until this copy is closed."""
+        """The state of the shared session, or `CLOSED` once this copy of the cluster is closed."""
         return ConnectionState.CLOSED if self._has_ended else self.cluster.state
 
     @property
     def is_busy(self) -> bool:
-        """Whether this copy has a call in flight, an open request, or state that the session
-        owns.
+        """Whether this copy of the cluster has a call in flight or an open request, or may have
+        created state that lasts as long as the session, such as a key with `owned=True`.
         """
         return bool(self._calls or self._has_session_state or self.requests())
 
     @property
     def own_clients(self) -> list[Client]:
-        """An empty list, because other copies may keep using the shared client."""
+        """An empty list, because other copies of the cluster may keep using the shared client."""
         return []
 
     def join(self, siblings: WeakSet[Any]) -> None:
-        """Do nothing, because `_Share` has already grouped the shared client with its siblings."""
+        """Do nothing, because `_Share` has already set the shared client's `siblings` group."""
 
     def shares_with(self, other: Session) -> bool:
-        """Return whether another copy uses the same session."""
+        """Return whether `other` is a copy of the cluster that uses the same session."""
         return other in self._share.members
 
     def transfer(self, request: Request, successor: Member) -> None:
-        """Make another copy the owner of a request, so that the request survives this copy's close.
+        """Give a request to another copy of the cluster, so that it survives this copy's close.
 
         `successor` joins this session. It must be unused, or be a member already.
         """
@@ -176,13 +179,13 @@ class Member(Session):
         self._share.owners[request] = successor
 
     def requests(self) -> list[Request]:
-        """Return the open requests, such as claims and watches, that this copy owns."""
+        """Return the open requests, such as claims and watches, that this cluster copy owns."""
         owners = self._share.owners
         return [one for one in self.cluster.client.requests.all() if owners.get(one) is self]
 
     def note_proxy(self, proxy: object) -> None:
-        """Make this copy's close end the session if the proxy's resource may keep per-session
-        state.
+        """If the proxy's resource may keep per-session state, record that the shared session has to
+        end after this copy of the cluster is closed.
 
         That applies to a double barrier, and to a custom machine with a `session_ended` hook.
         """
@@ -193,7 +196,10 @@ class Member(Session):
             self.note_session_state()
 
     def note_session_state(self) -> None:
-        """Note that closing this copy has to end the session."""
+        """Record that this copy of the cluster may own state that ends only with the session.
+
+        After the copy is closed, the session ends as soon as the other copies are idle.
+        """
         self._has_session_state = True
 
     def stop_acquiring(self) -> None:
@@ -208,7 +214,10 @@ class Member(Session):
                     self._end_wait(claim.requester[1]())
 
     def note_request(self, request: Request) -> None:
-        """End a call that acquires during the close, unless it is part of a holder's cleanup."""
+        """Interrupt a call that requests a grant while this copy of the cluster is closing.
+
+        A thread that is cleaning up under another grant may still acquire.
+        """
         if self._is_closing and isinstance(request, Claim):
             caller = request.requester[1]()
             if not self._is_cleaning_up(caller):
@@ -225,7 +234,7 @@ class Member(Session):
         return any(guard.may_be_cleaning_up for guard in guards_of(caller, claims))
 
     def monopolize(self) -> None:
-        """Move the other copies to a new session. Raises UsageError if one is busy."""
+        """Move the cluster's other copies to a new session. Raises UsageError if one is busy."""
         if self._share.is_busy_besides(self):
             raise UsageError(
                 f"{self.cluster!r} shares its session with another unpickled copy that is in use: "
@@ -236,7 +245,11 @@ class Member(Session):
         self.note_session_state()
 
     async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
-        """Await `function()` for this copy, with the shared client started."""
+        """Start the shared client, and await `function()` on behalf of this copy of the cluster.
+
+        Raises `ClosedError` if the copy has been closed, except for a cleanup on a copy that was
+        used.
+        """
         share, call = self._share, thread.present_call()
         if self._has_ended or (self.is_closed and not self._is_used):
             if is_cleanup and self._is_used:
@@ -259,12 +272,17 @@ class Member(Session):
         await self._share.session.start()
 
     async def close(self) -> None:
-        """End this copy, and the session too if no other copy is open."""
+        """Close this copy of the cluster, and the shared session too if no other copy is open.
+
+        If this copy may own per-session state, the session also closes once the others are idle.
+        """
         await self._end(keeps_session=bool(self._share.members - {self}))
 
     def on_collected(self) -> None:
-        """End this garbage-collected copy without waiting. The session stays open for the next
-        copy, unless it has to be retired.
+        """Close this garbage-collected copy of the cluster, without waiting.
+
+        The session stays open for the next copy, unless this one may own per-session state or the
+        session already refuses new copies.
         """
         if thread.this_process().thread is None:
             self._share.members.discard(self)
@@ -288,7 +306,9 @@ class Member(Session):
                 share.close_if_unused()
 
     async def _end_requests(self) -> None:
-        closing = Closing(self.requests, (), self.closers)  # the other copies continue to acquire
+        # Pass no clients to pause, because the cluster's other copies must still be able to
+        # acquire.
+        closing = Closing(self.requests, (), self.closers)
         self.stop_acquiring()
         closing.exclude_caller()
         await closing.end_holders()
@@ -332,7 +352,10 @@ def copy_of(kind: type[ClusterBase], cluster: AsyncCluster) -> ClusterBase:
 
 
 async def retire_all() -> None:
-    """Make the copies that are created from now on start a new session."""
+    """Make clusters that are unpickled from now on use new sessions.
+
+    Each existing shared session closes as soon as the copies that use it are idle.
+    """
     for share in list(_SHARES.values()):
         if share.session.process is thread.this_process():
             share.is_retired = True
