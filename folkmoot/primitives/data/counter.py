@@ -64,7 +64,7 @@ class CounterDescription:
     high: int
     waiting: int
     waiters: tuple[tuple[int, str, int | None, int | None, float], ...]
-    """`(session ID, client name, at_least, at_most, since)` for the first waiters."""
+    """`(session ID, client name, at_least, at_most, seconds waited)` for the first waiters."""
     watchers: int
     watched_by: tuple[tuple[int, str], ...]
     """`(session ID, client name)` for the first watching sessions."""
@@ -95,7 +95,8 @@ class Counter(Waiting, Watchable):
     and unused.
 
     A counter allows 10,000 waiters, and 100 distinct ranges that have both `at_least` and
-    `at_most`.
+    `at_most`. Ranges of a single value, or that reach one of the counter's bounds, do not count
+    towards the 100.
     """
 
     _waits_by = ("wait_for",)
@@ -218,12 +219,14 @@ class Counter(Waiting, Watchable):
 
         Raises:
             OperationTimeout: The timeout expired.
-            OutOfBounds: The counter can never have such a value.
+            OutOfBounds: No value within the counter's current bounds is in the range.
             UsageError: Neither bound was given.
         """
         if at_least is None and at_most is None:
             raise UsageError(f"{self!r}: wait_for() needs at_least= or at_most=")
-        # The machine would replace None with the current bound, which configure() can widen.
+        # Send the 64-bit limits instead of None. The server would replace None with the counter's
+        # current bound, and the wait would miss values beyond it if configure() later widened the
+        # bounds.
         low = INT_MIN if at_least is None else integer(at_least, "at_least")
         high = INT_MAX if at_most is None else integer(at_most, "at_most")
         wanted = f"at_least={at_least}, at_most={at_most}"
@@ -261,7 +264,7 @@ class Counter(Waiting, Watchable):
 
         Args:
             bounds: The lowest and highest value. `None` removes one bound, or both.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             OutOfBounds: The current value is outside the new bounds. Nothing changes.

@@ -98,7 +98,8 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     ) -> tuple[int, int] | None:
         """Wait until the value is in an inclusive range.
 
-        None stands for the counter's own bound.
+        An `at_least` or `at_most` of None stands for the counter's own bound. Raises OutOfBounds if
+        no value within the counter's bounds is in the range.
 
         Returns (value, revision) if the value is already in the range. Otherwise returns None, and
         a "done" event follows on a match, unless the request is withdrawn or its session ends
@@ -151,7 +152,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         }
 
     def folkmoot_config(self) -> dict[str, int]:
-        """Return the settings in effect."""
+        """Return the bounds `low` and `high`, omitting any that is just the 64-bit limit."""
         bounds = ("low", self._low, INT_MIN), ("high", self._high, INT_MAX)
         return {name: bound for name, bound, default in bounds if bound != default}
 
@@ -161,7 +162,10 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         self._waits.set_bounds(self._low, self._high)
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
-        """Set bounds that include the value. Waiters keep their ranges."""
+        """Change the bounds, or raise OutOfBounds if they exclude the current value.
+
+        Pending `wait_for` requests keep their ranges.
+        """
         config = self.folkmoot_validate(CounterMachine, changes)
         low, high = config.get("low", INT_MIN), config.get("high", INT_MAX)
         if not low <= self._value <= high:
@@ -175,7 +179,10 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         self.folkmoot_load_config(config)
 
     def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
-        """Call `changed` when a session's filters or waits change. Quotas count both as watches."""
+        """Arrange to call `changed(session)` when a session's subscriptions or waits change.
+
+        Both count towards the quota on watches.
+        """
         super().folkmoot_report_watches(changed)
         self._waits.on_change = changed
 

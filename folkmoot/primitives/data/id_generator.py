@@ -49,6 +49,8 @@ class IdGenerator(Proxy):
     async def next(self, **options: Unpack[WriteOptions]) -> int:
         """Return the next ID, reserving a new block if necessary.
 
+        `fence` is checked only when a block is reserved, and not for an ID from the cached block.
+
         Args:
             **options: Write options: `fence` and `timeout`.
 

@@ -133,7 +133,7 @@ class List(Proxy, Watchable, Generic[V]):
         return await self._write(ListMachine.insert, None, data, **options)
 
     async def insert(self, at: int, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Insert a value before an index.
+        """Insert a value before an index, or at the nearest end if the index is out of range.
 
         Args:
             at: The index. Negative values count from the end.

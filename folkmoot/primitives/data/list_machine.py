@@ -51,7 +51,7 @@ class ListMachine(WatchedMachine):
         """Insert values before position `at`, or append if it is None. Returns the new length."""
         size_bytes = sum(map(len, values))
         self._check_room(len(values), size_bytes)
-        # Accept even an empty insertion, which would otherwise abort its transaction.
+        # Accept even an empty insertion: a command that is not accepted aborts its transaction.
         context.accept()
         if values:
             length = len(self._values)

@@ -51,7 +51,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     usually add a field with a default. But `contains()`, `remove()` and `put()` no longer match
     older values if you change a default, remove a field, add a `Literal` field, or add one whose
     factory returns anything but an empty list, set or dict. After such a change, delete the key and
-    add its values again.
+    add its values again. The digest of a pydantic model includes its defaults, so any new field is
+    such a change.
 
     The limits of `Map` apply, so a session or lease can own 10,000 values.
     """
@@ -169,7 +170,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         while True:
             assumed = codec.followed
             found = await self._on_pair(self._map.contains, key, value, options)
-            # If the response revealed a different codec, the digest was wrong, so read again.
+            # The pair's stored key has a digest of the encoded value. If the response showed that
+            # the resource uses another codec than assumed, that digest was wrong, so read again.
             if codec.followed == assumed:
                 return found
             options["timeout"] = left.seconds()
@@ -259,7 +261,10 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     async def _distinct_keys(
         self, prefix: str, left: Deadline, options: ReadOptions
     ) -> list[str] | None:
-        """List the keys without their values. Return None if the pages' revisions differ."""
+        """List the keys in pages, without their values.
+
+        Returns None if the pages were read at different revisions, and so may be inconsistent.
+        """
         query = MultiMapMachine.distinct_keys
         (keys, start), first = await self._read(query, prefix, "", **options)
         while start is not None:
@@ -300,7 +305,7 @@ def pair_key(key: str, essence: bytes) -> str:
 
 
 def _with_digest(pair: str, essence: bytes) -> str:
-    """Return a stored key with the digest of another encoding of its value."""
+    """Return the stored key `pair`, with its digest recomputed from the value bytes `essence`."""
     return pair_key(pair.partition(_SEPARATOR)[0], essence)
 
 

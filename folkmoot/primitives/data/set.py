@@ -55,8 +55,8 @@ class Set(Mapped[bytes], Watchable):
     ) -> bool:
         """Add an element. An existing element keeps its TTL and owner.
 
-        If two sessions add the same owned element, it is removed when the session that added it
-        first ends.
+        If two sessions add the same owned element, the first of them owns it, so it is removed when
+        that session ends.
 
         Args:
             element: The element.
@@ -84,7 +84,7 @@ class Set(Mapped[bytes], Watchable):
             **options: Write options: `fence` and `timeout`.
 
         Raises:
-            BadCommand: A session owns one of the elements. Use `add()` for it.
+            BadCommand: A session or lease owns one of the elements. Use `add()` for it.
             TooLarge: The elements do not fit in one request.
         """
         if isinstance(elements, str):
@@ -215,7 +215,7 @@ class Set(Mapped[bytes], Watchable):
             prefix: Include only elements that start with this string.
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:

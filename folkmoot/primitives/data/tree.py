@@ -66,8 +66,8 @@ class Tree(Mapped[V], Watchable, Generic[V]):
     ) -> bool:
         """Create a node if it does not exist. Watchers receive `Changed`.
 
-        Creating parents is not atomic. If a later step fails, they remain and the error's `applied`
-        is `"maybe"`.
+        `parents=True` is not atomic, and is not allowed in a transaction. If a later step fails,
+        the parents created so far remain and the error's `applied` is `"maybe"`.
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
@@ -148,7 +148,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether the node exists.
+            Whether the node exists. With `if_version`, a missing node raises instead.
 
         Raises:
             ConditionFailed: `if_version` does not match.
@@ -171,7 +171,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
-            recursive: Also delete its descendants.
+            recursive: Also delete its descendants. More than 1,000 raise `LimitExceeded`.
             if_version: The version that the node must have. Not allowed with `recursive`.
             **options: Write options: `fence` and `timeout`.
 
@@ -309,7 +309,7 @@ class _Children:
         raise NotImplementedError(f"a listing was asked what {event} means")
 
     async def present(self, since: int, backlog: WatchBacklog) -> list[str]:
-        """Read the names at one index >= `since`."""
+        """Read the children's names as of a single log index, `since` or later."""
         # A dict keeps the names nearly in order, which makes the final sort cheap.
         found, after = dict[str, None](), ""
         while True:

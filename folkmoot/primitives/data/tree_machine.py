@@ -57,7 +57,8 @@ class TreeMachine(MapMachine):
     def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
         """Return the keys that a command depends on, if known.
 
-        `grow` also depends on the parent.
+        `grow` depends on the node and its parent. For an owned node it also depends on how many
+        nodes the session owns, so the result is None.
         """
         if name == "grow" and not any(args[2:]):
             return [args[0], args[0].rpartition("/")[0]]
@@ -85,7 +86,9 @@ class TreeMachine(MapMachine):
     def cut(self, context: Context, path: str, deep: bool) -> tuple[int, int] | None:
         """Remove a node, and with `deep` its descendants.
 
-        Without `deep`, it must have no children.
+        Returns (revision, number of nodes removed), or None if the node is absent. Without `deep`,
+        raises ConditionFailed if the node has children. Raises LimitExceeded above `CLEAR_KEYS_MAX`
+        descendants or `EVENTS_MAX` watch events.
         """
         if path not in self._values:
             return None
@@ -94,7 +97,7 @@ class TreeMachine(MapMachine):
         nodes = list(islice(walk, CLEAR_KEYS_MAX + 1 if deep else 1))
         if nodes and not deep:
             raise ConditionFailed(f"{path!r} has children: delete it with them")
-        # Count the work now, because the checks below may reject the command.
+        # Charge the scan to the batch's work budget now, since the checks below may raise.
         context.worked(len(nodes))
         if len(nodes) > CLEAR_KEYS_MAX:
             raise LimitExceeded(

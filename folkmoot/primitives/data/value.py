@@ -82,8 +82,8 @@ class Value(Mapped[V], Watchable, Generic[V]):
             The revision of the change, which is the new version.
 
         Raises:
-            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
-                the value.
+            ConditionFailed: `if_version` does not match, or `owned` or `lease` is given and another
+                session or lease owns the value.
         """
         return await self._map.set(
             "",
@@ -130,7 +130,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         return await self._map.create("", value, **options) is not None
 
     async def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Compare and swap the value. See `Map.replace()` for how values are compared.
+        """Compare and swap the value. See `Codec` for how values are compared.
 
         Args:
             value: The new value.
@@ -250,7 +250,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         Args:
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 Row = tuple[bytes, int, int | None]
-"""A value, its version, and its TTL in milliseconds."""
+"""An encoded value, its version, and its remaining TTL in milliseconds (None if it has none)."""
 _UNKNOWN_TTL = -1
 
 
@@ -43,7 +43,7 @@ class EntryListing(Listing):
         self._limit = limit
 
     async def present(self, since: int, backlog: WatchBacklog) -> dict[str, Row]:
-        """Read the values and versions at one index >= `since`."""
+        """Read the values and versions as of a single log index, `since` or later."""
         found = await read_pages(self._read_page, _row_of, self._where, since, backlog, self._limit)
         rows = await found.as_dict()
         await self._fill_ttls(rows, found.revision)
@@ -79,8 +79,9 @@ def _row_of(event: WatchEvent) -> Row:
 class KeyListing(Listing):
     """Reads the values of the given keys once, in as many requests as they need.
 
-    Servers refuse `get_many` if several values exceed a page, but always return a single value.
-    So this adapts the number of keys per request, which works with every release.
+    Servers reject a `get_many` of several keys whose values exceed `PAGE_BYTES_MAX`, but return a
+    single value of any size. This class therefore halves the number of keys per request after a
+    rejection, and doubles it after a small response. That works with servers of every release.
     """
 
     def __init__(self, resource: ResourceHandle, keys: Iterable[str]) -> None:
@@ -89,7 +90,7 @@ class KeyListing(Listing):
         self._count = max(1, len(self._keys) // 2)
 
     async def present(self, since: int, backlog: WatchBacklog) -> Found[bytes]:
-        """Read the keys that exist at one index >= `since`."""
+        """Read the values of the keys that exist, as of a single log index, `since` or later."""
         return await read_pages(self._read_page, new_value, set(self._keys), since, backlog)
 
     async def _read_page(self, start: str, since: int) -> Page[bytes]:

@@ -1,4 +1,4 @@
-"""How the map family encodes an expiry in the `ttl` argument of its commands.
+"""How maps, and the machines built on them, encode an expiry in a command's `ttl` argument.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -37,7 +37,11 @@ def wall_deadline(ttl: int) -> WallDeadline:
 
 
 def wall_now(context: QueryContext) -> int:
-    """Return the replicated Unix time in milliseconds, plus the `WALL` offset of wall deadlines."""
+    """Return the replicated Unix time in milliseconds, plus `WALL`.
+
+    Deadlines in Unix time have the same offset, which distinguishes them from deadlines in log
+    time.
+    """
     return WALL + context.time + cast("_WallContext", context).unix_offset
 
 
@@ -47,5 +51,8 @@ def as_argument(context: QueryContext, deadline: int) -> int:
 
 
 def level_for_ttl(position: int) -> Callable[..., int]:
-    """Return the `needs_level` function of a command with `ttl` at this position."""
+    """Return the `needs_level` function of a command whose `ttl` argument is at `position`.
+
+    The command needs feature level 3 if `ttl` holds a Unix time, and level 1 otherwise.
+    """
     return lambda *args: 3 if args[position:] and args[position] <= EPOCH else 1

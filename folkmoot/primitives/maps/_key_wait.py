@@ -42,7 +42,10 @@ class _KeySource:
 async def wait_for_key(
     resource: ResourceHandle, key: str, accepts: Accepts, timeout: Duration | None, message: str
 ) -> bytes:
-    """Return the key's first acceptable value. Raises OperationTimeout with `message`."""
+    """Wait until the key has a value for which `accepts` is true, and return that value.
+
+    Raises OperationTimeout if the timeout expires. `message` describes the wait in that error.
+    """
     left = Deadline(timeout)
     # Read first: a subscription costs two log entries, and is unnecessary if the key already has an
     # acceptable value.

@@ -40,8 +40,8 @@ FOREVER = 0
 SETS = frozenset({"set", "create", "replace", "get_and_set"})
 """The commands whose arguments begin with (key, value, ttl).
 
-Such a command retains items only if it succeeded, so its entry is restored as an unconditional
-`set`.
+Compaction keeps such a command's log entry only if the write succeeded, so the entry can be
+restored as an unconditional `set`.
 """
 KEPT = "kept"
 """The command name of a trimmed entry, from which compaction has removed superseded items.
@@ -61,9 +61,10 @@ def owner_in(name: str, args: list[Any]) -> int:
 
 
 def trimmed(name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[object]]:
-    """Return an entry reduced to its live items, `ordinals`, for `Machine.trim`.
+    """Return a log entry's command without its superseded values, for `Machine.trim`.
 
-    The entry is returned unchanged if trimming would save too little.
+    `ordinals` identifies the entry's values and expiries that are still in use. The command is
+    returned unchanged if trimming would save too little.
     """
     if (
         name == KEPT
@@ -82,7 +83,10 @@ def _is_wasteful(values: dict[str, bytes], ordinals: Sequence[int]) -> bool:
 
 
 def living(name: str, args: list[Any], ordinals: Sequence[int]) -> list[Any]:
-    """Return the live items of an entry that sets keys, as the arguments of a `KEPT` entry."""
+    """Return a write's values and expiries that are still in use, as a `KEPT` entry's arguments.
+
+    `ordinals` identifies them. Raises UsageError if `name` is not a command that sets keys.
+    """
     if name == KEPT:
         count, ttl, parts = args
     elif name not in SETS and name != "set_many":

@@ -61,7 +61,7 @@ class CounterMapMachine(MapMachine):
     def folkmoot_add_expiring(
         self, context: Context, key: Key, n: int, ttl: TimeToLive
     ) -> tuple[int, int]:
-        """Like `add`, and give the key this expiry if it is new."""
+        """Like `add`, and set the expiry `ttl` if this command creates the key."""
         if self.contains(context, key):
             return self.add(context, key, n)
         data = _packed(key, n)
@@ -84,7 +84,10 @@ class CounterMapMachine(MapMachine):
         return value, revision
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the keys' TTLs too, because they decide whether an addition sets an expiry."""
+        """Copy the keys that a transaction uses, and their expiries, into `empty` for a dry run.
+
+        `folkmoot_add_ensuring_expiry` behaves differently if the key already has an expiry.
+        """
         is_drafted = super().draft(empty, commands)
         for key in empty._values:
             if key in self._expiries:

@@ -62,22 +62,24 @@ def _without_history(
     """
     if _differs_from_defaults(changes):
         return None
-    # Clients look up the settings' names in the result, so the no-op must return a collection.
+    # Deleting no keys is the no-op. Clients test whether each setting's name is in the result, so
+    # the no-op must return a collection, as this command does.
     return "folkmoot_delete_many", [[]]
 
 
 class HistoryMachine(SubscribedMachine):
-    """The base class of `MapMachine`. Only HISTORY_TYPES get its settings and operations.
+    """The base class of `MapMachine`, which adds an optional history of recent changes.
 
-    Its members have a `folkmoot_` prefix to avoid clashes with applications' subclasses of
-    `MapMachine`.
+    Only subclasses whose `type_name` is in `HISTORY_TYPES` offer its settings and operations. The
+    members that it introduces have a `folkmoot_` prefix, to avoid clashes with applications'
+    subclasses of `MapMachine`.
     """
 
     configuration: ClassVar[Mapping[str, object]] = _SETTINGS
     folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = dict.fromkeys(_SETTINGS, _RULE)
     _folkmoot_config: Mapping[str, int] = _DEFAULTS
     _folkmoot_reported = (0, 0)
-    """The number and revision of the change at which progress was last published."""
+    """The history's change count and the revision when `_folkmoot_report` last sent PROGRESS."""
 
     def __init_subclass__(cls) -> None:
         commands, queries = dict(cls.commands), dict(cls.queries)
@@ -107,7 +109,7 @@ class HistoryMachine(SubscribedMachine):
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:
-        """Apply `changes` and return all settings. They persist until the map is deleted."""
+        """Change the history's settings, and return them all. None restores a setting's default."""
         config = self.folkmoot_config()
         for name, value in changes.items():
             if name not in _DEFAULTS or (
@@ -145,7 +147,11 @@ class HistoryMachine(SubscribedMachine):
     def folkmoot_history(
         self, context: QueryContext, revision: Index, inclusive: bool, cursor: Index
     ) -> Blocks | None:
-        """Return a page of the changes after a revision, or None if some are not retained."""
+        """Return a page of the changes after `revision`, as `MapHistory.read` does.
+
+        Returns None if the map has no history, if the history lacks some of those changes, or if
+        `revision` is in the future.
+        """
         history = self._folkmoot_history
         # A query for a nonexistent resource runs on an empty machine, whose history has not
         # started.
@@ -168,7 +174,7 @@ class HistoryMachine(SubscribedMachine):
             self._folkmoot_history.start = index
 
     def folkmoot_restored(self, index: int) -> None:
-        """Refuse to replay from the revisions that the restore has discarded."""
+        """After a restore from backup, forbid replay from revisions that it may have discarded."""
         if self._folkmoot_history is not None:
             self._folkmoot_history.note_restore(index)
 
@@ -193,7 +199,10 @@ class HistoryMachine(SubscribedMachine):
             self._folkmoot_history.restore(history)
 
     def _folkmoot_adopt(self, config: Mapping[str, int]) -> int:
-        """Put settings into effect, and return how many blocks of changes that dropped."""
+        """Apply the settings, creating, resizing or removing the history.
+
+        Returns the number of history blocks that resizing dropped, or 0 in the other cases.
+        """
         self._folkmoot_config = config
         self.folkmoot_is_configured = self.has_record = True
         limits = config["history"], config["history_bytes"]
@@ -204,7 +213,10 @@ class HistoryMachine(SubscribedMachine):
         return 0
 
     def _folkmoot_record_sets(self, context: Context, payloads: list[Any], size_bytes: int) -> None:
-        """Add the events of one write, which have this total size, to the history."""
+        """Add one write's "set" events to the history, if there is one.
+
+        `size_bytes` is the total size of their keys and their old and new values.
+        """
         if self._folkmoot_history is None:
             return
         if self._folkmoot_history.fits_block(len(payloads), size_bytes):

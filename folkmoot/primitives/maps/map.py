@@ -2,8 +2,8 @@
 
 Guarantees:
 
-* Every write is one log entry, so all clients agree on the order of all changes. An acknowledged
-  write is never lost. Reads are linearizable by default.
+* Every write, or each batch of `delete_prefix`, is one log entry, so all clients agree on the order
+  of all changes. An acknowledged write is never lost. Reads are linearizable by default.
 * A change's *revision* is the index of its log entry. A key's *version* is the revision at which it
   was last set.
 * Conditions are checked atomically with the write. `create`, `replace` and writes with `if_value=`
@@ -133,7 +133,7 @@ DELETE = Deletion.DELETE
 def history_config(
     *, history: int | None = None, history_bytes: int | None = None
 ) -> dict[str, int]:
-    """Return the settings that are given. Raises ConfigError for an invalid one."""
+    """Return the history settings that are not None. Raises ConfigError for an invalid one."""
     given = {"history": history, "history_bytes": history_bytes}
     config = {name: plain_scalar(value) for name, value in given.items() if value is not None}
     for name, value in config.items():
@@ -143,7 +143,12 @@ def history_config(
 
 
 def creation_config(history: int | None, history_bytes: int | None) -> dict[str, int]:
-    """Return a new map's settings. `history=0` is left out, so that it needs no feature level."""
+    """Validate and return the history settings with which to create a map.
+
+    `history=0` is the default and is left out, so that it also works on clusters that do not
+    support histories. Raises ConfigError for an invalid value, or for `history_bytes` without
+    `history`.
+    """
     if history is history_bytes is None:
         return {}
     config = history_config(history=history, history_bytes=history_bytes)
@@ -180,7 +185,7 @@ class Map(Proxy, Watchable, Generic[V]):
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
     In results with several values, one that cannot be decoded appears as an `Undecodable`.
 
-    Keys that are due together expire in batches: 200,000 take a second or two.
+    Keys that expire at the same time are removed in batches: 200,000 take a second or two.
 
     `expires_at` follows the leader's clock to about 0.1 s, and a clock change takes effect within
     three heartbeats. A time in the past expires the key immediately. A number below 1,000,000,000
@@ -189,13 +194,13 @@ class Map(Proxy, Watchable, Generic[V]):
 
     Reads and writes of a specific key treat it as absent once its `expires_at` has passed.
     Listings, sizes, views, `MultiMap.get()` and a sorted map's ordered operations include it until
-    its batch is removed. That is noticeable if over 800 keys expire together, and the history
-    checker can report it as a violation.
+    its batch is removed. That is noticeable if over 800 keys expire together, and a consistency
+    check of recorded operations can report it as a violation.
 
-    A session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes can have 128
-    characters each, and 64 distinct lengths per session. `get_many()` and `delete_many()` take
-    1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can cause up to 50,000
-    watch events.
+    In each map, a session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes
+    can have 128 characters each, and 64 distinct lengths per session. `get_many()` and
+    `delete_many()` take 1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can
+    cause up to 50,000 watch events.
     """
 
     def __init__(
@@ -250,8 +255,8 @@ class Map(Proxy, Watchable, Generic[V]):
             The revision of the change, which is the key's new version.
 
         Raises:
-            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
-                the key.
+            ConditionFailed: `if_version` does not match, or `owned` or `lease` is given and another
+                session or lease owns the key.
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         key = self._key(key)
@@ -388,7 +393,7 @@ class Map(Proxy, Watchable, Generic[V]):
 
         Raises:
             TooLarge: The values do not fit in one request.
-            BadCommand: A session owns one of the keys.
+            BadCommand: A session or lease owns one of the keys.
         """
         return await self._set_many(values, time_to_live(ttl, expires_at), **options)
 
@@ -467,7 +472,8 @@ class Map(Proxy, Watchable, Generic[V]):
     async def delete_many(self, keys: Iterable[str], **options: Unpack[WriteOptions]) -> int:
         """Delete several keys atomically, skipping those that are absent.
 
-        Watchers receive `Deleted` for each, or a `Resync` for more than 1,000.
+        Watchers receive `Deleted` for each key, or a `Resync` if the call deletes more than 1,000
+        keys or would cause more than 50,000 watch events.
 
         Args:
             keys: The keys to delete.
@@ -490,7 +496,8 @@ class Map(Proxy, Watchable, Generic[V]):
         """Delete all keys with a prefix. Watchers receive `Deleted` for each.
 
         Keys are deleted in atomic batches of 1,000. If a later batch fails, the error reports how
-        many were deleted and its `applied` is `"maybe"`. Call again to finish.
+        many were deleted and its `applied` is `"maybe"`. Call again to finish. Watchers receive a
+        `Resync` instead for a batch that would cause more than 50,000 watch events.
 
         Args:
             prefix: Include only keys that start with this string.
@@ -518,7 +525,10 @@ class Map(Proxy, Watchable, Generic[V]):
                 return total
 
     async def clear(self, **options: Unpack[WriteOptions]) -> int:
-        """Delete all keys. Watchers receive `Deleted` for each, or a `Resync` for a large map.
+        """Delete all keys.
+
+        Watchers receive `Deleted` for each key, or a `Resync` above 1,000 keys, 256 KiB of keys and
+        values, or 50,000 watch events.
 
         Args:
             **options: Write options: `fence` and `timeout`.
@@ -601,8 +611,8 @@ class Map(Proxy, Watchable, Generic[V]):
         Each retry follows a short random delay.
 
         `keep_unknown` applies at any depth. List elements are matched by content: they can be
-        added, removed and reordered, but editing one that has unknown fields raises `UsageError`.
-        Keep such records in a dict.
+        added, removed and reordered, but editing one that has unknown fields, or removing it while
+        adding another, raises `UsageError`. Keep such records in a dict.
 
         Args:
             key: The key.
@@ -621,7 +631,7 @@ class Map(Proxy, Watchable, Generic[V]):
         Raises:
             ConditionFailed: Every attempt conflicted with another writer.
             UsageError: The function returned a coroutine, or returned `None` for a mutable value
-                such as a list.
+                such as a list, or `modify()` was called in a transaction.
         """
 
         async def compute(value: V | None) -> V | Deletion:
@@ -752,7 +762,8 @@ class Map(Proxy, Watchable, Generic[V]):
     ) -> V:
         """Wait until a key exists, or has a given value.
 
-        Even a brief match counts, unless it falls in a gap for which a watch would get a `Resync`.
+        Even a brief match counts, unless the client misses its event, for example because its
+        session has expired. The wait then continues from the key's current value.
 
         Args:
             key: The key.
@@ -815,7 +826,7 @@ class Map(Proxy, Watchable, Generic[V]):
         history_bytes: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the history of a map or sorted map for all clients, until it is deleted.
+        """Set the history limits of a map or sorted map for all clients, until it is deleted.
 
         Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
 
@@ -823,8 +834,8 @@ class Map(Proxy, Watchable, Generic[V]):
         its key, its old and new values, and about 20 bytes.
 
         The history counts towards quotas, and is part of backups but not of exports. A map with a
-        history is never removed as idle. Each compaction copies it, which pauses a server for about
-        0.1 s at 64 MiB.
+        history is never removed as idle. Each log compaction copies the history, which pauses a
+        server for about 0.1 s at 64 MiB.
 
         `history_bytes` alone is an error, unless the map already has a history. `settings()`
         returns both limits.
@@ -832,7 +843,7 @@ class Map(Proxy, Watchable, Generic[V]):
         Args:
             history: Number of recent changes to retain. 0 turns the history off.
             history_bytes: Maximum total size of those changes, with their old and new values.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._check_has_settings()
         changes = history_config(history=history, history_bytes=history_bytes)
@@ -958,10 +969,9 @@ class Map(Proxy, Watchable, Generic[V]):
     ) -> dict[str, Entry[V]]:
         """Return each key's value, version and TTL, in key order.
 
-        The values and versions are those of a single revision. The TTLs are read along the way.
-
-        In a listing of several pages, the TTL is 0 for a key that has been deleted since that
-        revision.
+        The values and versions are those of a single revision. In a listing of several pages, the
+        TTLs are read at different times, and the TTL can be 0 for a key that has been deleted since
+        that revision.
 
         Args:
             prefix: Include only keys that start with this string.
@@ -1038,10 +1048,11 @@ class Map(Proxy, Watchable, Generic[V]):
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
 
-        With `since`, the watch also starts with a `Resync` if the revision is in the future or
-        older than the map, if a restore may have discarded it because it follows the map's last
-        change in the backup, or if a bulk deletion caused a `Resync` for live watches. The history
-        retains a write whole or not at all.
+        With `since`, the watch starts with a `Resync` if that revision is in the future or predates
+        the map. It also does so if the cluster was restored from a backup, and the revision lies
+        between the map's last change in that backup and the restore. A bulk deletion that gave live
+        watches a `Resync` gives a replaying watch one too. The history retains a write whole or not
+        at all.
 
         Args:
             key: Watch only this key.
@@ -1083,7 +1094,7 @@ class Map(Proxy, Watchable, Generic[V]):
             prefix: Include only keys that start with this string.
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
@@ -1150,7 +1161,12 @@ class Map(Proxy, Watchable, Generic[V]):
         attempt: Callable[[bytes, WriteOptions], Awaitable[int | None]],
         options: WriteOptions,
     ) -> int | None:
-        """Try a write that compares bytes, and retry if an equal value is encoded differently."""
+        """Run `attempt`, a write that applies only if the key holds `value`.
+
+        Servers compare bytes. If the condition fails although the stored value is equal once
+        decoded, retry with the stored bytes. Returns the revision, or None if the key is absent or
+        has another value.
+        """
 
         async def read(timeout: float | None) -> list[bytes]:
             stored, _ = await self._read(MapMachine.get, key, timeout=timeout)

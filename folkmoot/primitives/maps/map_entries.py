@@ -68,7 +68,10 @@ async def write_entries(
 
 
 def _batches(entries: Iterable[RawEntry], bytes_max: int) -> Iterator[tuple[dict[str, bytes], int]]:
-    """Group consecutive entries that have the same expiry."""
+    """Yield `set_many` arguments for consecutive entries that have the same expiry.
+
+    A batch has at most `_BATCH_KEYS_MAX` keys, and exceeds `bytes_max` only if it has a single key.
+    """
     values: dict[str, bytes] = {}
     batch_ttl = batch_bytes = 0
     for entry in entries:
@@ -93,7 +96,10 @@ def _entry(key: str, data: bytes, ttl: int, owned: bool = False) -> RawEntry:
 async def _read_from_old_server(
     resource: ResourceHandle, prefix: str, start: str, left: Deadline
 ) -> tuple[list[RawEntry], str | None]:
-    """Read a page, with one more query per key if any key has a TTL."""
+    """Read a page from a server that lacks the `folkmoot_entries` query.
+
+    Its pages carry no TTLs, so if any key of the map has one, each key is read separately.
+    """
     state, _ = await resource.query(MapMachine.describe, timeout=left.seconds())
     limit = _IN_FLIGHT_MAX if state["expiring"] else PAGE_KEYS_MAX
     (keys, values, more), _ = await resource.query(

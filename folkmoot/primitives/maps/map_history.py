@@ -2,10 +2,11 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Changes are numbered from 1 and packed into blocks, which are retained like a topic's messages. A
-snapshot, a replay and a trim therefore handle a few thousand byte strings at most, however many
-changes there are. One write can span several blocks. Dropping the first raises `_floor` to that
-write's revision, so that the rest of the write is never replayed alone.
+Changes are numbered from 1 and packed into blocks, each a single byte string, and the oldest blocks
+are dropped to meet the limits. Snapshotting, replaying or trimming the history therefore handles a
+few thousand blocks at most, however many changes there are. One write can span several blocks. Once
+the first of them is dropped, replay can only start after that write, so that a partial write is
+never replayed.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ Blocks = tuple[list[bytes], int]
 
 
 class MapHistory:
-    """The last `count_max` changes, within `bytes_max`.
+    """A map's most recent changes, limited to `count_max` changes and `bytes_max` bytes.
 
     - `_blocks` and then `_open` hold every change after the revision `_floor`, in order.
     - A block is (its last change's number, its last change's revision, packed runs).
@@ -44,14 +45,18 @@ class MapHistory:
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
         self.start = 0
-        """The revision that created the map. Earlier ones may belong to another resource."""
+        """The revision that created the map.
+
+        Earlier revisions may belong to a deleted resource of the same name. `start` is 0 if the
+        history was turned on after the map's creation.
+        """
         self._floor = 0
         self._discarded: list[list[int]] = []
         """Ranges of revisions that a restore from backup may have lost, with exclusive bounds."""
         self._blocks = Retained()
         self._open: list[Run] = []
         self.recorded = 0
-        """The number of the latest change."""
+        """The number of changes recorded so far, including those that have since been dropped."""
         self._open_bytes = 0
         self.set_limits(count_max, bytes_max)
 
@@ -70,7 +75,7 @@ class MapHistory:
         self._floor = revision
 
     def set_limits(self, count_max: int, bytes_max: int) -> int:
-        """Adopt new limits, and return how many blocks that dropped."""
+        """Apply new limits, and return the number of old blocks that were dropped to meet them."""
         self._count_max, self._bytes_max = count_max, bytes_max
         self._block_changes = min(count_max // _PARTS, BLOCK_CHANGES)
         self._block_bytes = min(bytes_max // _PARTS, BLOCK_BYTES)
@@ -107,7 +112,9 @@ class MapHistory:
     def read(self, revision: int, inclusive: bool, cursor: int) -> Blocks | None:
         """Return a page of the changes after a revision, or None if some are not retained.
 
-        The first page has cursor 0, and can begin with earlier changes.
+        With `inclusive`, the changes at `revision` are required too. Pass cursor 0 for the first
+        page, which can begin with earlier changes. Also returns None if a nonzero `revision`
+        predates the map, or may have been discarded by a restore from backup.
         """
         after = revision - inclusive
         if after < self._floor or 0 < revision < self.start or self._is_too_old(revision):

@@ -68,7 +68,7 @@ class MapListing(Listing):
         self._limit = limit
 
     async def present(self, since: int, backlog: WatchBacklog) -> Found[bytes]:
-        """Read the range at one index >= `since`."""
+        """Read the range as of a single log index, `since` or later."""
         return await read_range(self._where, since, backlog, self._with_values, self._limit)
 
 
@@ -162,7 +162,7 @@ async def read_range(
     limit: int | None = None,
     on_page: Callable[[list[str], list[bytes]], None] | None = None,
 ) -> Found[bytes]:
-    """Read a range at one index >= `since`."""
+    """Read a range of keys in pages, as of a single log index, `since` or later."""
 
     async def read_page(start: str, since: int) -> Page[bytes]:
         args = where.prefix, max(start, where.start), where.stop, limit or PAGE_KEYS_MAX
@@ -184,7 +184,9 @@ async def read_pages(
     backlog: WatchBacklog,
     limit: int | None = None,
 ) -> Found[T]:
-    """Read the selected keys at one index >= `since`, as the module's docstring explains.
+    """Read the selected keys in pages, as of a single log index, `since` or later.
+
+    After each page, the events in `backlog` bring the earlier pages up to date.
 
     `read_page` takes the first key and the oldest acceptable index. `item_of` returns the item
     for a "set" event.

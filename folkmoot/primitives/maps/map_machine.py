@@ -26,9 +26,9 @@ An event goes to each session that subscribed to the key, including the session 
     cleared   nil                `clear` removed too much to report each key
     MISSED    nil                a bulk deletion or a session's end did so; watches must reload
 
-The last two go to all subscribers, above `CLEAR_KEYS_MAX` keys or `EVENTS_MAX` events, and for
-`clear` also above `CLEAR_BYTES_MAX`. A map's history records the same events
-(`history_machine.py`).
+The last two replace the events for single keys, and go to all subscribers. That happens when a
+removal exceeds `CLEAR_KEYS_MAX` keys or `EVENTS_MAX` events, or a `clear` exceeds
+`CLEAR_BYTES_MAX`. A map's history records the same events (`history_machine.py`).
 
 A TTL is a deadline in log time, named after its key. The multiplexer handles deadlines before the
 commands and reads of the same moment. If thousands of keys are due together, their removal is
@@ -103,13 +103,13 @@ Many = Annotated[dict[Key, Value], Count(1 << 19)]
 Wanted = Annotated[list[str], Count(1 << 18)]
 """The keys of a bulk read or deletion, limited to as many as a default-sized frame can carry."""
 Version = Annotated[int, Between(ANY, INDEX_MAX)]
-"""A version, 0 for a key that is absent, or ANY."""
+"""The `if_version` argument: a version, 0 to require an absent key, or `ANY` for no check."""
 NOBODY, MINE = 0, -1
 Owner = Annotated[int, Between(MINE, NOBODY)]
 """The `owner` argument of a write.
 
-`MINE` makes the calling session the key's owner, and `NOBODY` leaves the ownership unchanged. A
-retained entry can also have a session ID here.
+`MINE` makes the calling session the key's owner, and `NOBODY` leaves the ownership unchanged. When
+a write to an owned key is stored for compaction, this argument can also be the owner's session ID.
 """
 OWNED_MAX = 10_000
 """The maximum number of keys that one session can own in one map."""
@@ -120,14 +120,17 @@ PAGE_BYTES_MAX = 256 << 10
 """The maximum size of the keys and values in one page. A single larger item gets its own page."""
 CLEAR_KEYS_MAX = 1000
 CLEAR_BYTES_MAX = 256 << 10
-"""A `clear` above either limit publishes one `cleared` event instead of an event for each key.
+"""The largest total size of keys and values for which `clear` reports each removed key.
 
-The size counts keys and values. `CLEAR_KEYS_MAX` also applies to other bulk deletions.
+Above this size, or above `CLEAR_KEYS_MAX` keys, it publishes one `cleared` event instead.
+`CLEAR_KEYS_MAX` also applies to other bulk deletions. `set_many` publishes its events one by one,
+not in bulk, if the values that it replaces exceed this size.
 """
 EVENTS_MAX = 50_000
 """The maximum number of events for one bulk command, over all sessions (about 50 ms of work).
 
-Above it, `set_many` is rejected, and a map's bulk deletions send each subscriber a single event.
+Above it, `set_many` and a tree's deletions are rejected, and a map's bulk deletions send each
+subscriber a single event.
 """
 WATCHERS_LISTED_MAX = 1000
 """The maximum number of watching sessions that `describe` lists. Its count includes them all."""
@@ -154,7 +157,7 @@ class MapState(TypedDict):
 
 
 def _item_count(values: Many, ttl: int = FOREVER) -> int:
-    """Return how many items a `set_many` entry owns: each value, and each TTL."""
+    """Return how many values and expiries a `set_many` writes. Compaction tracks each."""
     return len(values) * (1 if KEEP <= ttl <= FOREVER else 2)
 
 
@@ -197,7 +200,8 @@ class MapMachine(HistoryMachine):
     can_be_tried = True
     keys_watched = None
     retention = Retention.ENTRIES
-    # tests/unit/core/state/test_owned_items.py shows that a map supersedes only its own items.
+    # tests/unit/core/state/test_owned_items.py shows that a map marks only its own retained log
+    # data as superseded, so servers need not check that at run time.
     is_proven = True
     folkmoot_adopts: ClassVar[Set[str]] = frozenset()
     """The commands beyond `_INHERITED_COMMANDS` that a subclass with its own `type_name` offers.
@@ -235,7 +239,7 @@ class MapMachine(HistoryMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """The size of its keys, values and history."""
+        """The size of the map's keys, values and history, plus a fixed overhead for each key."""
         size_bytes = self._size_bytes + ITEM_BYTES * len(self._values)
         history = self._folkmoot_history
         return size_bytes if history is None else size_bytes + history.size_bytes
@@ -267,7 +271,11 @@ class MapMachine(HistoryMachine):
         return True
 
     def events_of(self, name: str, args: list[Any]) -> int:
-        """Estimate a command's events: its key's subscribers, or a worst case for many keys."""
+        """Estimate how many events a command publishes.
+
+        For a command on one key, count that key's subscribers. Otherwise assume that every
+        subscriber watches every affected key, up to `EVENTS_MAX` events.
+        """
         if not self._subscriptions:
             return 0
         if name in self.of_one_key:
@@ -282,7 +290,8 @@ class MapMachine(HistoryMachine):
             return cast("dict[str, bytes]", args[0]).keys()
         if name == "folkmoot_delete_many":
             return cast("list[str]", args[0])
-        # Whether a session may own a key depends on how many others it owns.
+        # A write that takes ownership depends on other keys too, because a session can own only
+        # `OWNED_MAX` of them.
         is_of_one = name in self.of_one_key and not owner_in(name, args)
         return [args[0]] if is_of_one else None
 
@@ -368,8 +377,8 @@ class MapMachine(HistoryMachine):
         if self._uses_wall and self._is_expired(context, key):
             return None
         revision = self.set(context, key, value, ttl)
-        # Retain the entry without `if_value`, which would keep the old value on disk. For an owned
-        # key, `set` has already restated the entry.
+        # Have compaction keep this entry as a plain `set`, because `if_value` would keep the old
+        # value on disk. For an owned key, `self.set` has already done so.
         if if_value is not None and key not in self._owners:
             context.restate("set", key, value, ttl)
         return revision
@@ -387,7 +396,7 @@ class MapMachine(HistoryMachine):
                 f"{count} keys set at once are more than {EVENTS_MAX} events for those who watch "
                 "them: set fewer at once"
             )
-        # Accept even an empty write, which would otherwise abort its transaction.
+        # Accept even an empty write: a command that is not accepted aborts its transaction.
         context.accept()
         if count:
             context.retain(_item_count(values, ttl))
@@ -480,7 +489,7 @@ class MapMachine(HistoryMachine):
     def folkmoot_delete_many(self, context: Context, keys: Wanted) -> tuple[int, int]:
         """Remove the keys that exist. Returns (revision, how many)."""
         present = [key for key in dict.fromkeys(keys) if self.contains(context, key)]
-        # Accept even if no key exists, which would otherwise abort the transaction.
+        # Accept even if no key exists: a command that is not accepted aborts its transaction.
         context.accept()
         context.worked(len(keys) - len(present))
         self._remove_many(context, present, "removed")
@@ -543,7 +552,10 @@ class MapMachine(HistoryMachine):
 
     @query
     def get_many(self, context: QueryContext, keys: Wanted) -> list[bytes | None]:
-        """Return the keys' values in the order requested, with None for each absent key."""
+        """Return the keys' values in the order requested, with None for each absent key.
+
+        Raises LimitExceeded if there are several keys and their values exceed `PAGE_BYTES_MAX`.
+        """
         if self._uses_wall:
             found = [self.get(context, key) for key in keys]
         else:
@@ -578,7 +590,8 @@ class MapMachine(HistoryMachine):
     ) -> tuple[list[str], list[bytes] | None, bool]:
         """Return (keys, their values or None, whether there are more), in order.
 
-        The page covers keys with `prefix`, from `start` (inclusive) to `stop` (exclusive).
+        The page covers keys with `prefix`, from `start` (inclusive) to `stop` (exclusive). It ends
+        early at `limit` keys, `PAGE_KEYS_MAX` keys or `PAGE_BYTES_MAX` bytes.
         """
         stored = self._values
         keys: list[str] = []
@@ -680,7 +693,7 @@ class MapMachine(HistoryMachine):
         return not (self._values or self._subscriptions or self.folkmoot_is_configured)
 
     def snapshot(self) -> object:
-        """Return all keys in order, the subscriptions, the keys' owners, and any history.
+        """Return all keys in order, the subscriptions, the owners, and any settings and history.
 
         Each key is [key, value, version, ordinal], followed by the fields of its `Expiry` if it has
         one.
@@ -716,8 +729,9 @@ class MapMachine(HistoryMachine):
             self.restore_subscription(context, args)
         else:
             if name not in (KEPT, "set_many") and not self.__module__.startswith("folkmoot."):
-                # For compatibility, an application's subclass need not call `restate`. Its own
-                # commands are read as if they had the arguments of `set`.
+                # Built-in commands call `context.restate` to be retained as a `set`. For
+                # compatibility, an application's subclass need not: its own commands are read as if
+                # they had the arguments of `set`.
                 name = "set"
             count, ttl, parts = living(name, args, ordinals)
             is_large = len(self._values) >= PLAIN_MAX
@@ -836,7 +850,12 @@ class MapMachine(HistoryMachine):
             self._owners = sharded(self._owners)
 
     def _check_room(self, context: Context, key: str) -> None:
-        """Raise if another live session owns the key, or the caller would own too many keys."""
+        """Check that the calling session may become the key's owner.
+
+        Raises ConditionFailed if another live session owns the key, and the key is not past a
+        wall-clock expiry. Raises LimitExceeded if the key has no owner and the caller already owns
+        `OWNED_MAX` keys.
+        """
         session = context.session
         owner = self._owners.get(key, session)
         if owner != session and context.lives(owner) and not self._is_expired(context, key):
@@ -874,7 +893,8 @@ class MapMachine(HistoryMachine):
     def _limit(self, context: Context, key: str, ttl: int, ordinal: int = 0) -> None:
         """Replace a key's expiry, or remove it if `ttl` is `FOREVER`.
 
-        A new expiry is item `ordinal` of the current log entry.
+        `ordinal` identifies the new expiry among the values and expiries that the current log entry
+        writes, so that compaction can track it.
         """
         before = self._expiries.pop(key, None)
         if before is not None:
@@ -912,7 +932,7 @@ class MapMachine(HistoryMachine):
         context.set_deadline(key, time)
 
     def _supersede_all(self, context: Context) -> None:
-        """Supersede all values and expiries."""
+        """Forget all versions and expiries, and let compaction drop the writes that set them."""
         versions, self._versions = self._versions, {}
         ordinals, self._ordinals = self._ordinals, {}
         expiries, self._expiries = self._expiries, {}

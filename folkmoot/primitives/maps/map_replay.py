@@ -63,7 +63,7 @@ class Replay:
         self._revision, self._seen = revision, seen
         self._cursor = 0
         self._fetched: list[Run] = []
-        """Runs that are not in a page yet, because their transaction may be incomplete."""
+        """Fetched changes not yet returned, because more of their transaction may follow."""
         self._mean_bytes = 0
 
     async def read(self, resource: ResourceHandle, at_least: int | None = None) -> ReplayPage:
@@ -79,7 +79,10 @@ class Replay:
         return ReplayPage([], self._revision, "gap")
 
     async def _fetch(self, resource: ResourceHandle, at_least: int | None) -> int | None:
-        """Fetch more changes. Return the index of the read, or None if some are not retained."""
+        """Fetch more of the history into `_fetched`, and return the log index of the read.
+
+        Returns None if the server cannot supply all the changes, or does not support histories.
+        """
         inclusive = self._seen != ALL
         how = Consistency.LINEARIZABLE if at_least is None else Consistency.SEQUENTIAL
         args = self._revision, inclusive, self._cursor
@@ -121,7 +124,7 @@ class Replay:
 
 
 class ReplayWatch(Watch[C]):
-    """The watch of a map. Without a history, it behaves like any other watch."""
+    """A watch that replays missed events from a map's history, or else yields a `Resync`."""
 
     def __init__(
         self,
@@ -145,7 +148,8 @@ class ReplayWatch(Watch[C]):
 
     async def _open(self) -> None:
         await super()._open()
-        # Both are set only in a forked child, which starts with the current state instead.
+        # `_since` and `_initial` are both set only when a forked child reopens the watch. The child
+        # starts with the current state instead of replaying.
         if self._since is not None and not self._initial:
             self._start_over()
             if self._since <= self.revision:
@@ -177,7 +181,11 @@ class ReplayWatch(Watch[C]):
         return state
 
     async def _catch_up(self, replay: Replay) -> C | None:
-        """Buffer the next page of the history, or return it as a batch."""
+        """Read the next page of the history into the buffer, and return None.
+
+        A watch that yields batches returns the page as one batch instead, unless a gap in the
+        history follows the page.
+        """
         # Any events still buffered are the beginning of a batch that this page continues.
         events = list(self._buffer)
         live: list[WatchEvent] = []

@@ -25,7 +25,10 @@ class Entry(Generic[V]):
     version: int
     """The revision at which the value was last set."""
     ttl: float | None
-    """Remaining TTL in seconds of log time, or `None` if the value does not expire."""
+    """Seconds until the value expires, or `None` for never.
+
+    A `ttl=` counts down in log time, which pauses while the cluster has no leader.
+    """
 
 
 @lazy_attrs.frozen
@@ -55,7 +58,7 @@ class MapDescription:
     """Number of keys with a TTL."""
     watchers: int
     watched_by: tuple[tuple[int, str, int], ...]
-    """`(session ID, client name, number of filters)` for the first watching sessions."""
+    """`(session ID, client name, number of watched keys and prefixes)` for up to 1,000 sessions."""
 
 
 @lazy_attrs.frozen
@@ -80,12 +83,16 @@ class Deleted(Generic[V]):
     key: str
     old: V
     reason: Literal["removed", "expired", "left"]
-    """`"removed"` by a client, `"expired"` by its TTL, or `"left"` with its owner's session."""
+    """`"removed"` by a client, `"expired"`, or `"left"` if the owning session or lease ended."""
     revision: int
 
 
 def plain_key(key: Any) -> Any:
-    """Return an enum member's string value, and any other key unchanged."""
+    """Return an enum member's string value, and any other key unchanged.
+
+    A member that is itself a `str` is unchanged too. Raises UsageError if any other member's value
+    is not a string.
+    """
     if not isinstance(key, Enum) or isinstance(key, str):
         return key
     if not isinstance(key.value, str):

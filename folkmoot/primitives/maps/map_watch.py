@@ -69,6 +69,6 @@ class MapSource(Generic[V]):
         return Deleted(key, values.decode_among(key, old), reason, event.index)
 
     async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
-        """Read the range at one index >= `since`."""
+        """Return a `Resync` with the range's contents at a single log index, `since` or later."""
         found = await read_range(self.where, since, backlog)
         return Resync(await found.decoded(self.values.decode_among, self.where), found.revision)

@@ -1,8 +1,9 @@
 """The read side of local views, shared by the async and sync APIs. No I/O and no locks.
 
-Each revision is a new dict, so a reader on any thread sees whole writes. A value is decoded by its
-first reader. An immutable result replaces the `Encoded` in that dict; a mutable one is copied for
-each read, so no caller can modify what another reads.
+Each batch of changes produces a new dict, so a reader on any thread sees whole writes. A value
+starts as an `Encoded` placeholder, and is decoded by its first reader. An immutable result replaces
+the placeholder. A mutable one is copied or decoded again for each read, so that no caller can
+modify another caller's value.
 """
 
 from __future__ import annotations

@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 _ENTRY_BYTES = 250
-"""The approximate memory of an entry, apart from its key and encoded value."""
+"""The approximate memory that a view uses for each key, apart from the key and encoded value."""
 _CODEC_CHECK_S = 1.0
 _POLL_S = 0.25
-"""How often `wait_for` asks about a revision that the cluster has not reached."""
+"""Seconds between polls in `wait_for`, while the cluster has not reached the wanted revision."""
 
 
 def _size(key: str, data: bytes) -> int:
@@ -43,7 +43,7 @@ def _size(key: str, data: bytes) -> int:
 
 
 class _Copy:
-    """The source of a view's watch. It turns listings and events into states."""
+    """A view's local data. It builds a `State` from a full read, and from each batch of events."""
 
     def __init__(self, source: MapSource[Any], max_bytes: int) -> None:
         self.events, self.filter = source.events, source.filter
@@ -138,7 +138,7 @@ class _Copy:
 class StateWatch(ReplayWatch[State]):
     """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
 
-    If `apply` raises, the next read reloads the state.
+    If `apply` raises a `FolkmootError`, the next read reloads the state.
     """
 
     def __init__(
@@ -147,22 +147,22 @@ class StateWatch(ReplayWatch[State]):
         source: Source[State],
         apply: Callable[[list[WatchEvent], int], Awaitable[State]],
     ) -> None:
-        """Watch the resource of `like`, and follow deletions if it does."""
+        """Create a watch with the same resource and `follow` option as the watch `like`."""
         super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
         self._make_batch = apply
 
     @property
     def resource(self) -> ResourceHandle:
-        """The watched resource, which changes if the watch follows a deletion."""
+        """The watched resource. With `follow=True`, a recreated resource replaces a deleted one."""
         return self._resource
 
     @property
     def is_reloading(self) -> bool:
-        """Whether events were missed and the state has not been delivered again."""
+        """Whether the watch is not live: it is not open yet, is catching up, or has ended."""
         return self._phase is not LIVE
 
     def advance(self) -> None:
-        """Request a batch even if there are no events."""
+        """Make the watch yield a state at the current revision, even if no event has arrived."""
         self._wants_batch = True
         self._wake()
 
@@ -198,10 +198,10 @@ class _Followers:
 
 
 class Follower:
-    """The task behind a view. Its attributes and properties can be read from any thread."""
+    """Keeps a view up to date in background tasks. Any thread can read its attributes."""
 
     def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
-        """Follow the range of `watch`, which itself is never entered."""
+        """Take the resource, key range and `follow` option from `watch`, which is never entered."""
         source = watch.source
         assert isinstance(source, MapSource), f"{watch!r} is not a watch of a map"
         self._resource, self._client = source.resource, source.resource.client
@@ -218,7 +218,7 @@ class Follower:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the copy is known not to be following the cluster."""
+        """Whether updates to the local copy are interrupted, as by an error or a disconnection."""
         return (
             not self._is_current
             or self._watch.is_reloading
@@ -256,7 +256,7 @@ class Follower:
             self.publish = bool  # a cycle with the view would keep the resource open
 
     async def wait_for(self, revision: int | None, timeout: Duration | None) -> None:
-        """Wait until the copy includes a revision, or everything committed so far."""
+        """Wait until the copy includes `revision`, or if that is None, every committed write."""
         wanted = "the latest revision" if revision is None else f"revision {revision}"
         deadline, current = self._deadline(timeout), self.state.revision
         if revision is not None and integer(revision, "revision", 0) <= current:
@@ -269,8 +269,8 @@ class Follower:
                     raise self.error.with_traceback(None)
                 self._changed = changed = self._changed or anyio.Event()
                 if committed >= revision:
-                    # Writes to other keys send no event, so request a batch to advance the
-                    # revision.
+                    # The write at `revision` sends no event if it is outside this view, so make the
+                    # watch report its current revision anyway.
                     self._watch.advance()
                     await changed.wait()
                 else:
@@ -279,7 +279,7 @@ class Follower:
                     committed = await Retry(self._client, deadline).run(self._committed)
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
-        """Stay stale after a reconnection until the missed events have been applied."""
+        """Mark the view as stale when the connection state changes, until the watch catches up."""
         self._is_current = False
         self._watch.advance()
 

@@ -42,7 +42,7 @@ class View(Contents):
 
         Args:
             revision: The revision of a write to any resource. `None` means the latest.
-            timeout: Seconds to wait. `None` means no limit.
+            timeout: Seconds to wait. `None` uses `client.operation_timeout_s`.
 
         Raises:
             OperationTimeout: The timeout expired.
@@ -80,9 +80,9 @@ class MapView(View, MapContents[V]):
     copied or decoded on every read. All this also applies to the views of sets and values.
 
     One look-up, iteration, `items()` or `values()` sees one revision. Separate look-ups may not.
-    `dict(view)` makes one per key, so in a thread it can mix revisions, and raises `KeyError` if a
-    key is deleted meanwhile. To read related keys together, use `view.snapshot()` or
-    `dict(view.snapshot())`. Separate views advance independently.
+    `dict(view)` makes one look-up per key, so in a thread it can mix revisions, and raises
+    `KeyError` if a key is deleted meanwhile. To read related keys together, use `view.snapshot()`
+    or `dict(view.snapshot())`. Separate views advance independently.
     """
 
 

@@ -1,9 +1,9 @@
-"""Value comparisons in a transaction: `replace(if_value=)` and `List.remove`.
+"""Value comparisons in a transaction: `if_value=` conditions and `List.remove`.
 
 Servers compare bytes, but equal values can have different encodings. When a comparison rejects a
 transaction, the client looks for an equal value among those stored and those that the transaction
-itself writes, and resends it with those bytes. The servers still check the condition atomically,
-so a stale or wrong candidate costs only another attempt.
+itself writes, and resends the transaction with those bytes. The servers still check the condition
+atomically, so a stale or wrong candidate costs only another attempt.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ class _Comparison:
 
 
 class Comparisons:
-    """The comparisons of one transaction. Enter it while each attempt collects its commands."""
+    """Remembers the bytes that each of a transaction's value conditions expects, across retries.
+
+    Use it as a context manager around the code that builds each attempt's commands.
+    """
 
     def __init__(self) -> None:
         self.position = 0
@@ -70,7 +73,11 @@ class Comparisons:
         return self._by_position.setdefault(self.position, first).data
 
     async def revise(self, calls: Sequence[Call[Any]], position: int, deadline: Deadline) -> bool:
-        """Choose new bytes for the rejected command. Return whether to try again."""
+        """Look for another encoding of the value that the rejected command at `position` expects.
+
+        Returns True if one was found, and the transaction should be resent with it. Returns False
+        otherwise, or if the rejection was not caused by a value comparison.
+        """
         comparison, call = self._by_position.get(position), calls[position]
         if comparison is None or not isinstance(call.error, NotDone):
             return False

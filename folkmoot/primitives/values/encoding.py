@@ -109,7 +109,7 @@ class PreEncoded:
 
 
 class ResourceCodec(NamedTuple):
-    """A `codec=` argument, together with the resource whose recorded codec it may follow."""
+    """A proxy's `codec=` argument, and the resource whose codec applies if the argument is None."""
 
     target: Target
     explicit: Any
@@ -122,9 +122,12 @@ TYPES_CACHED_MAX = 256
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types for which equal values always have identical encodings."""
 UNSUPPORTED_VALUE = "_unsupported_value"
-"""The attribute of an encoding UsageError that holds its message without advice on Python."""
+"""The name of an attribute on the UsageError for a value that cannot be encoded.
+
+It holds the message without the advice to pass `type=` or `codec=`, for the command line to show.
+"""
 _UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
-"""Extracts the cause from the MessagePack encoder's message, whose other text repeats ours."""
+"""Extracts the cause from a MessagePack encoding error. `_cannot_encode` words the rest itself."""
 
 
 class DecodeError(FolkmootError):
@@ -385,7 +388,7 @@ class Values(Generic[V]):
         return ""
 
     def _note_conflict(self, codec: str, data: bytes) -> None:
-        """Make the write log a warning if its codec differs from the resource's recorded codec."""
+        """Note if `data` is not in the resource's recorded codec, so that the write can warn."""
         used = self._codecs.record
         if self._codecs.follows and codec == "json" and mixed_codecs.is_msgpack(data):
             used = DEFAULT_CODEC
@@ -400,7 +403,8 @@ class Values(Generic[V]):
         state, codecs = self._state, self._codecs
         direct = DIRECT_CALL.get()
         if direct is not None and direct.resource.target.codec is state:
-            # A call that runs in the application's thread keeps its own `pending` encoding.
+            # This blocking call runs in the application's thread. Store the encoding on the call,
+            # because the resource's codec state is shared with other threads.
             state = direct
         if codecs.follows:
             state.pending = Encoding(codec, partial(self._convert_args, codec, data))
@@ -481,7 +485,10 @@ class Encoded:
         return data
 
     def to_send(self) -> bytes:
-        """Return the bytes for the next command, which converts them if necessary."""
+        """Return the original bytes, and record their codec for the next command that is sent.
+
+        That command converts them if the resource turns out to use another codec.
+        """
         self._values._announce(self._codec, self._data)  # noqa: SLF001 - of this module
         return self._data
 
@@ -499,7 +506,8 @@ class _Codecs(dict[str, Functions]):
         self.record = ""
         """The codec name that this proxy records on the resource, or "" for none.
 
-        Only an explicit codec is recorded, and "bytes" is not: it can access values of any codec.
+        A codec is recorded only if the caller passed it explicitly. "bytes" is never recorded,
+        because it gives raw access to values of any codec.
         """
         if isinstance(explicit, PreEncoded):
             self.record = explicit.name
@@ -536,7 +544,8 @@ def _shared_functions(kind: object, codec: Any) -> Functions:
     """Like `_functions`, but cached: building the converter of a type takes a millisecond."""
     if type(codec) is not str or not _is_hashable(kind):
         return _functions(kind, codec)
-    # Equal annotations can convert differently, for example unions in another order.
+    # Add the repr to the cache key, because types that compare equal, such as `A | B` and `B | A`,
+    # can convert values differently.
     return _cached_functions(kind, "" if kind is None else repr(kind), codec)
 
 

@@ -22,13 +22,13 @@ class SafeThread:
     """A thread in which no signal handler runs. `folkmoot.sync` sets both of its functions."""
 
     is_elsewhere: Callable[[], bool] = bool
-    """Returns whether a safe thread exists and is not the current thread."""
+    """Returns whether the thread without signal handlers exists and is not the current thread."""
     evaluate: Callable[[Callable[[], Any]], Any]
-    """Calls a function in the safe thread, and returns its result."""
+    """Calls a function in the thread that runs no signal handlers, and returns its result."""
 
 
 def uninterrupted(function: Callable[..., R], *args: object) -> R:
-    """Return `function(*args)`, computed in the safe thread if there is one."""
+    """Return `function(*args)`, computed in a thread without signal handlers if one is set up."""
     if not SafeThread.is_elsewhere():
         return function(*args)
     result: R = SafeThread.evaluate(partial(function, *args))
@@ -38,9 +38,10 @@ def uninterrupted(function: Callable[..., R], *args: object) -> R:
 def raise_interruption(error: Exception, function: Callable[[Any], object], value: object) -> None:
     """Raise a signal handler's exception, if that made `function(value)` fail with `error`.
 
-    The call is repeated: an exception type that does not recur did not come from the function. It
-    is repeated in the safe thread and, if it succeeds there, in the current thread too, because a
-    validator may depend on thread-local state.
+    This does nothing unless a blocking call is running in the application's thread. There,
+    `function(value)` is repeated: an exception type that does not recur must have come from a
+    signal handler. It is repeated in a thread that runs no signal handlers and, if it succeeds
+    there, in the current thread too, because a validator may depend on thread-local state.
     """
     if DIRECT_CALL.get() is not None and SafeThread.is_elsewhere():
         own = uninterrupted(_failures_of, function, value)

@@ -35,7 +35,8 @@ def to_form(
 ) -> Any:
     """Return plain data as data that strict JSON can carry.
 
-    Floats get a tag unless `is_safe`, and integers get one beyond `int_max`.
+    Values that JSON cannot carry become tagged objects, such as `{"$bytes": "AP8="}`. These include
+    floats for which `is_safe` is false, and integers whose magnitude exceeds `int_max`.
     """
     if isinstance(value, bytes):
         return {"$bytes": base64.b64encode(value).decode()}
@@ -72,7 +73,7 @@ def from_form(form: object) -> Any:
 
 
 def stored_to_form(data: bytes, codec: CodecName) -> Any:
-    """Return a form from which `stored_from_form` restores exactly `data`, whatever it holds."""
+    """Return JSON-compatible data from which `stored_from_form` restores exactly these bytes."""
     with contextlib.suppress(FolkmootError, RecursionError):
         form = to_form(plain_values(codec).decode("", data))
         if stored_from_form(form, codec) == data:

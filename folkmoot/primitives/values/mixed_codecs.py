@@ -3,9 +3,10 @@
 Pure: no I/O, no clock, no randomness.
 
 Up to 0.3.0, a proxy without `codec=` meant MessagePack, whatever other proxies used. Since 0.4.0 it
-follows the record. Programs of both kinds can work because the two encodings barely overlap: only
-the ten bytes `0` to `9` are valid in both, as the JSON numbers 0 to 9 and the MessagePack integers
-48 to 57. Those integers are therefore written in MessagePack's two-byte form.
+uses the codec that is recorded on the resource. Programs of both kinds can work because the two
+encodings barely overlap: only the ten bytes `0` to `9` are valid in both, as the JSON numbers 0 to
+9 and the MessagePack integers 48 to 57. Those integers are therefore written in MessagePack's
+two-byte form.
 
     proxy              writes                              reads a single digit as
     no codec           JSON, or MessagePack if JSON can't  JSON
@@ -74,7 +75,10 @@ def respell(argument: Any, record: str) -> Any:
 
 
 def json_first(json: Functions, msgpack: Functions) -> Functions:
-    """Return the functions of a proxy without `codec=`."""
+    """Return the codec functions for a proxy without `codec=` on a JSON resource.
+
+    They read both encodings. They write JSON, or MessagePack for a value that JSON cannot encode.
+    """
 
     def encode(value: object) -> bytes:
         try:
@@ -97,7 +101,11 @@ def json_first(json: Functions, msgpack: Functions) -> Functions:
 
 
 def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
-    """Return the functions of a proxy with `codec="msgpack"`."""
+    """Return the codec functions for a proxy with `codec="msgpack"` on a JSON resource.
+
+    They write MessagePack and read both encodings, but reject a single digit, which is valid in
+    both.
+    """
 
     def decode(data: bytes) -> object:
         if is_ambiguous(data):
@@ -120,7 +128,11 @@ def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
 
 
 def _merger(json: Functions, msgpack: Functions) -> Callable[[bytes, bytes], bytes]:
-    """Return a `merge` that uses the stored value's codec, which can hold its unknown fields."""
+    """Return a function that copies a stored value's undeclared fields into a new value.
+
+    The result is in the stored value's codec, because the other codec may be unable to encode those
+    fields.
+    """
 
     def merge(stored: bytes, data: bytes) -> bytes:
         old, new = (msgpack if is_msgpack(one) else json for one in (stored, data))

@@ -1,4 +1,4 @@
-"""The default value codec: MessagePack, with looser limits than those of frames.
+"""The default value codec: MessagePack, with looser limits than those of protocol frames.
 
 Pure: no I/O, no clock, no randomness.
 

@@ -23,7 +23,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.primitives.values.interruption import uninterrupted
 
 ABSENT: Any = object()
-"""The value of a late field that was never set, and the default of a field that has none."""
+"""Stands for the value of a field that was never assigned, and for a missing default."""
 _FACTORY: Any = object()
 """A marker that stands for the default of a field with a default factory."""
 
@@ -84,7 +84,8 @@ class Fields:
 
     def __init__(self, converter: cattrs.Converter, *, is_brief: bool) -> None:
         self._converter = converter
-        # Resolve late fields on first use, because a recursive class has no hooks before then.
+        # Resolve the types of `init=False` fields on first use, because cattrs has no hooks for a
+        # recursive class before then.
         self._late = cache(partial(uninterrupted, self._late_types))
         self.stored: Callable[[Any], list[str]] = cache(self._stored_names)
         """The names of a class's fields that are stored."""
@@ -153,7 +154,8 @@ class Fields:
                 name, default = field.name, field.default
                 if name not in data:
                     continue
-                # Do not call the factory, whose result may vary. Only empty containers count.
+                # Do not call the default factory, whose result may vary. Treat the field as having
+                # its default only if it is an empty container.
                 if default is _FACTORY:
                     is_default = data[name] in ([], {})
                 else:

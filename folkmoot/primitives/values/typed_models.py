@@ -32,7 +32,11 @@ def model_items(model: Any) -> dict[str, object]:
 
 
 def register_models(converter: cattrs.Converter, *, is_brief: bool) -> None:
-    """Add the hooks. With `is_brief`, the output is canonical and only for comparing."""
+    """Register the cattrs hooks for pydantic models.
+
+    With `is_brief`, sets are written in sorted order, so that equal models give equal data. That
+    data is only compared, never stored.
+    """
     converter.register_structure_hook_factory(_is_delegated, _reader)
     converter.register_unstructure_hook_factory(
         _is_delegated, _brief_writer if is_brief else _writer

@@ -94,7 +94,7 @@ class Structure:
         """Return the value as plain data. Raises TypeError for a value of another type."""
         kind = self._kind
         if self._exact and type(value) is not kind:
-            # A subclass would pass, and silently lose the fields that it adds.
+            # Reject subclasses too, because encoding would silently drop the fields that they add.
             raise TypeError(f"exactly {kind.__qualname__} is needed")
         if hasattr(kind, "__required_keys__"):  # a TypedDict, also of typing_extensions
             _need(dict, value)
@@ -115,8 +115,9 @@ class Structure:
     def essence(self, data: object) -> object:
         """Return a canonical form of `data` for comparisons.
 
-        Fields at their default are omitted, so equal values match even if different versions of the
-        class wrote them.
+        In attrs classes and dataclasses, fields at their default are omitted, so equal values match
+        even if different versions of the class wrote them. `Literal` fields, and nonempty values
+        from a default factory, are kept.
         """
         if self._brief is None:
             self._brief, _ = _converter(self._raw_bytes, is_brief=True)
@@ -161,7 +162,7 @@ class Structure:
         # Without a declared type, the model was read back as a dict.
         if type(back) is dict:
             back = self._converter.structure(back, type(value))
-        # Box(...) is read back as Box[int], which is a subclass.
+        # Allow subclasses: a generic model `Box(...)` can be read back as its subclass `Box[int]`.
         if not isinstance(back, type(value)):
             return f": {type(value).__qualname__} would come back as {type(back).__qualname__}"
         found = model_items(back)
@@ -347,7 +348,8 @@ def _need_containers(converter: cattrs.Converter) -> None:
     """Require a dict to decode an object or mapping, and a list to decode a sequence or set.
 
     Otherwise cattrs would decode a string as a list of characters, or as an object whose fields all
-    have defaults. For other classes, its error would blame a field although the data has none.
+    have defaults. For a class with required fields, its error would blame one field, although the
+    whole value has the wrong type.
     """
     # The types whose original hook is being looked up, and which must not be wrapped again.
     wrapped: set[object] = set()

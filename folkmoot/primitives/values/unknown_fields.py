@@ -39,7 +39,11 @@ def _merge(stored: Any, known: Any, new: Any, path: str) -> Any:
 
 
 def _merge_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> list[Any]:
-    """Match elements by content. A match by position could give one element another's fields."""
+    """Copy the undeclared fields of a stored list's elements into the equal elements of `new`.
+
+    Elements are matched by content, because a match by position could give one element another's
+    fields. Raises ValueError if they cannot be matched safely.
+    """
     if len(stored) != len(known) or not all(map(_corresponds, stored, known)):
         raise ValueError(f"decoding reorders or changes the elements of {path}")
     unmatched: dict[str, deque[tuple[Any, Any]]] = defaultdict(deque)

@@ -57,7 +57,7 @@ async def next_item(
 
     Errors that an operator can resolve are passed to `failed`, logged and retried.
     """
-    # Created at the first error, because most reads succeed.
+    # The retry state is created only at the first error, because most reads succeed.
     retry = None
     while True:
         try:
@@ -76,7 +76,7 @@ def opening_of(stream: Stream[Any], client: SessionDriver[Any]) -> Retry:
 
 
 async def subscribe(stream: Stream[Any], client: SessionDriver[Any], deadline: Deadline) -> None:
-    """Enter a callback's stream, and log a long wait."""
+    """Open a callback's watch or topic subscription, and log a message if that takes long."""
     what = f"the callback on {stream!r} was not subscribed"
     with starting(client, what, deadline, opening_of(stream, client)):
         await stream.__aenter__()
@@ -174,7 +174,8 @@ class Callback:
 
     Await it, or enter it with `async with`, to wait until it is subscribed. It runs in its own task
     until it or the cluster is closed. Leaving the block closes it and waits for a running call,
-    unless that call is the one that leaves it.
+    unless the wait would deadlock, as when that call itself leaves the block. If the block is
+    cancelled, so is the running call.
     """
 
     def __init__(
@@ -196,8 +197,8 @@ class Callback:
         self._calls = Calls()
         self._deadline = Deadline(timeout)
         self._opening = opening_of(stream, client)
-        # Until someone awaits this callback, no caller could receive an error from subscribing.
-        # Retry such errors as an established subscription would.
+        # Until the application awaits this callback, no caller could receive an error from
+        # subscribing. So retry the same errors as a subscription that is already running would.
         self._opening.is_established = True
         client.start_task(self._run)
         self._scope = anyio.CancelScope()
@@ -209,7 +210,10 @@ class Callback:
         return self._is_closed
 
     def close(self) -> None:
-        """Unsubscribe without waiting. A running call finishes, and may call this. Idempotent."""
+        """Unsubscribe without waiting. Idempotent.
+
+        A running call of the callback's function is not interrupted, and may itself call `close()`.
+        """
         self._is_closed = True
         self._stream.close()
         if not self._is_calling:

@@ -26,7 +26,7 @@ class WatchEvent:
     kind: str
     payload: Any
     size_bytes: int = 0
-    """The size of its keys and values."""
+    """The approximate size of the keys and values in the payload."""
 
 
 class Receiver(Protocol):
@@ -53,12 +53,15 @@ class Feed(Request):
         self._filters = Subscriptions()
         self._numbers = itertools.count(1)
         self.index = 0
-        """The index of the latest event."""
+        """The highest log index of any event that this feed has received."""
         self.progress: int | None = None
-        """The payload of the latest PROGRESS event. None if the resource has no history."""
+        """A revision up to which all events have been sent, from the latest PROGRESS event.
+
+        None before the first such event, or if the resource has no history.
+        """
 
     def join(self, watch: Receiver, kinds: Mapping[str, bool], which: Filter) -> int:
-        """Add a watch, and return its number."""
+        """Add a watch, and return the number that identifies it to `leave`."""
         number = next(self._numbers)
         # Add the filter first, so that nothing has changed if it is rejected.
         self._filters.add(number, *which)
@@ -79,7 +82,10 @@ class Feed(Request):
             self.resource.client.requests.remove(self)
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Pass an event to the watches that want it."""
+        """Pass a change to the matching watches, or tell all watches that events were missed.
+
+        A PROGRESS event only updates `progress`.
+        """
         if index > self.index:
             self.index = index
         if kind in ("resync", MISSED):

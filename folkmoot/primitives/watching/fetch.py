@@ -1,4 +1,4 @@
-"""Requests that a reader makes to the cluster in the background."""
+"""Requests that a watch or topic subscription makes to the cluster in the background."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ class Fetch(Generic[T]):
         self._scope.cancel()
 
     def result(self) -> T:
-        """Return or raise the outcome, once."""
+        """Return the function's result or raise its error. Call it once, after the task is done.
+
+        Raises ClosedError if the task was cancelled.
+        """
         if self._errors:
             raise self._errors.pop()
         if not self._values:

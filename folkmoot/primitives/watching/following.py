@@ -1,7 +1,8 @@
 """Finds the resource that replaces a deleted one, for readers with `follow=True`.
 
-The directory is polled, because subscribing by name would create the resource. That would undo
-the deletion, and fix the type and settings before the next user could choose them.
+The cluster's directory of resources is polled, because subscribing by name would create the
+resource. That would undo the deletion, and fix the type and settings before the next user could
+choose them.
 """
 
 from __future__ import annotations

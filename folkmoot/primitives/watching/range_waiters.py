@@ -22,7 +22,8 @@ from folkmoot.primitives.base.waiting_machine import WaitList
 RANGES_MAX = 100
 """The maximum number of distinct two-sided ranges, each of which is checked at every change.
 
-Any number of waiters can share one range.
+Waiters with the same range count once. Ranges of a single value, or that reach one of the counter's
+bounds, do not count.
 """
 _SMALL = 64
 

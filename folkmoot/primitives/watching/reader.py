@@ -51,7 +51,7 @@ class Phase(StrEnum):
     resource waits for a new one instead.
     """
     TRUNCATED = auto()
-    """Like ENDED, but the last events are missing."""
+    """No more events will come, as in ENDED, and some of the last events may have been missed."""
     CLOSED = auto()
 
 
@@ -120,7 +120,7 @@ class Reader(Generic[E, T]):
         self._opening = Retry(resource.client, NO_DEADLINE, is_established=False)
 
     def _connect(self) -> SubscribeRequest:
-        """Arrange to receive the events of `_resource`, and return an unsent subscription."""
+        """Arrange to receive the events of `_resource`, and return an unsent subscribe request."""
         raise NotImplementedError
 
     async def _open(self) -> None:
@@ -258,12 +258,12 @@ class Reader(Generic[E, T]):
             raise self._end or ClosedError(f"{self!r} was closed")
         is_subscribed = self._phase is not ADRIFT
         self._move(Input.RESUME)
-        # Subscribe only if necessary, because a quota or a full disk could reject the command.
+        # Reuse an active subscription, because a quota or a full disk could reject a new one.
         try:
             return None if is_subscribed else await self._request.subscribe()
         except BaseException:
             self._move(Input.UNSUBSCRIBE)
-            # Events before the buffered ones may have been missed.
+            # Subscribing failed, so there may be a gap before any events buffered meanwhile.
             self._drop_buffer()
             raise
 

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 class SubscribeRequest(Request):
-    """One reader's use of a subscription. A session's readers with the same filter share one."""
+    """Registers one watch or topic reader as a user of a subscription on the servers.
+
+    A session's readers with the same resource and filter share that subscription.
+    """
 
     reopens = True
     resource: ResourceHandle

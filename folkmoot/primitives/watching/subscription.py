@@ -7,7 +7,7 @@ that position fall into these consecutive segments:
 
 - `page`: retained messages that were fetched from the servers.
 - `missed`: messages up to `_missed_upto` did not arrive as events, and are fetched page by page.
-- `buffer`: consecutive messages that arrived as events. They are never discarded.
+- `buffer`: consecutive messages that arrived as events. An overflow never discards them.
 - `dropped`: the buffer was full for the messages up to `_dropped_upto`.
 - `cut`: the servers no longer send events. The reader subscribes again when it gets here.
 
@@ -38,14 +38,15 @@ if TYPE_CHECKING:
 M = TypeVar("M")
 
 PAGE_MESSAGES = 256
-"""The number of retained messages in one read."""
+"""The maximum number of retained messages that one query fetches."""
 
 
 @lazy_attrs.frozen
 class Gap:
     """Messages that are no longer retained: those with `after < revision <= upto`.
 
-    For a position that is ahead of the store, `after` is 0 and `upto` is the current revision.
+    If the reader asked to start after a revision that the cluster has not reached, `after` is 0 and
+    `upto` is the current revision.
     """
 
     after: int
@@ -76,8 +77,8 @@ class _MessagesRequest(SubscribeRequest):
 class Subscription(Reader[Raw, M | Gap]):
     """A reader of a topic, to be entered with `async with`. One task reads at a time.
 
-    Cancelling a read loses nothing. The buffer can hold messages at or below the position, which
-    are skipped.
+    Cancelling a read loses nothing. Buffered messages whose revision is at or below `position` are
+    skipped, so that a message that was also fetched from the servers is not delivered twice.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class Subscription(Reader[Raw, M | Gap]):
         self._lost_upto = 0
         """Missed messages up to this revision are no longer retained."""
         self._latest = 0
-        """The revision of the latest event or subscription. Later messages have yet to arrive."""
+        """The revision of the latest message event or subscribe command, whichever is later."""
         self._wants_retained = since == 0
         """Whether a reader with `since=0` has yet to fetch its first page.
 
@@ -108,7 +109,7 @@ class Subscription(Reader[Raw, M | Gap]):
 
     @property
     def position(self) -> int:
-        """The revision of the last message that was read, or after which reading began."""
+        """The revision after which reading continues, normally that of the last message read."""
         return self._position or 0
 
     @property
@@ -134,7 +135,7 @@ class Subscription(Reader[Raw, M | Gap]):
         self._restarts += 1
 
     def report_gap(self, upto: int) -> None:
-        """Forget the position, and report everything up to a revision as missed."""
+        """Make the next read return a `Gap` from revision 0 to `upto`, and continue after it."""
         self._position, self._lost_upto = 0, upto
 
     def _connect(self) -> SubscribeRequest:
@@ -196,7 +197,8 @@ class Subscription(Reader[Raw, M | Gap]):
         )
         if restarts != self._restarts:
             return
-        # If `floor` is beyond `upto`, the page would skip messages that are in the buffer.
+        # The topic retains only messages after `floor`. If that is beyond the missed range, ignore
+        # the page: delivering it would skip older messages that are in the buffer.
         if floor <= upto:
             self._page.extend(page)
             if not page or page[-1][0] >= head:
@@ -212,7 +214,7 @@ class Subscription(Reader[Raw, M | Gap]):
             since = await self._resume() or 0
             self._latest = max(self._latest, since)
             self._missed_upto = max(self._missed_upto, since)
-            # A position beyond the current revision must have come from another store.
+            # A position beyond the current revision must have come from another cluster's log.
             if 0 < since < self.position:
                 self.report_gap(since)
         if self._position is None:
@@ -221,7 +223,11 @@ class Subscription(Reader[Raw, M | Gap]):
     # `_MessagesRequest` calls the following methods from the session's loop.
 
     def take(self, raw: Any) -> None:
-        """Buffer a message, or drop it if the buffer is full."""
+        """Buffer a message, unless the reader is not subscribed or the buffer has overflowed.
+
+        After an overflow, messages are dropped until the buffer is empty. They are then fetched
+        from the servers, if the topic still retains them.
+        """
         if self._phase not in BUFFERING:
             return
         self._latest = raw[0]

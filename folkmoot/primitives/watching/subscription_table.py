@@ -9,9 +9,9 @@ In a machine with `Retention.ENTRIES`, each filter has an *owner*: the index of 
 set it. Removing a filter returns its owner, so that the machine can supersede that entry. In other
 machines the owner is 0.
 
-A filter is `(KEY, key)` or `(PREFIX, prefix)`. The empty prefix matches everything. Resources
-without keys accept only that filter, and store their subscriptions within one record (see
-core/state/snapshot_freeze.py).
+A filter is `(KEY, key)` or `(PREFIX, prefix)`. The empty prefix matches everything. Resources that
+are not built on a map accept only that filter, plus any keys in their machine's `keys_watched`.
+They store their subscriptions within one record (see core/state/snapshot_freeze.py).
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ LENGTHS_MAX = 64
 This also bounds how many of the subscriber's prefixes can match a single key.
 """
 _LENGTHS_TRIED_MAX = 4
-"""Up to this many prefix lengths, a lookup for each is faster than a search."""
+"""The most distinct prefix lengths for which a key is matched by one dict lookup per length.
+
+With more lengths, a search of the sorted prefixes is faster.
+"""
 
 Filter = tuple[str, str]
 EVERYTHING: Filter = (PREFIX, "")
@@ -73,7 +76,10 @@ class _Own:
     """The number of this subscriber's prefixes of each length."""
 
     def filters(self) -> Iterator[list[object]]:
-        """Return the filters in order, as [kind, text] or, with an owner, [kind, text, owner]."""
+        """Yield the filters in order, as [kind, text] or [kind, text, owner].
+
+        `owner` is the index of the retained log entry that set the filter, and is omitted if 0.
+        """
         for where, owner in sorted(self.owners.items()):
             yield [*where, owner] if owner else [*where]
 
@@ -81,7 +87,8 @@ class _Own:
 class Subscriptions:
     """Subscribers and their filters.
 
-    A subscriber is a session ID, or in a client a watch number.
+    A filter selects a key or a prefix. On a server, a subscriber is a session ID. In a client, it
+    is the number of a watch.
 
     - Each filter's subscribers, and `_everybody`, are in ascending order. The order of publishing
       therefore depends only on the state, and is the same after a restore.
@@ -179,7 +186,8 @@ class Subscriptions:
     def remove(self, subscriber: int, kind: str, text: str) -> list[int]:
         """Remove a filter. Return `[owner]`, or an empty list if the filter was not set.
 
-        Raises BadCommand for an unknown kind.
+        `owner` is the index of the retained log entry that set the filter, or 0. Raises BadCommand
+        for an unknown kind.
         """
         table = self._table(kind)
         own = self._own.get(subscriber)
@@ -206,7 +214,10 @@ class Subscriptions:
         return [owner]
 
     def drop(self, subscriber: int) -> list[int]:
-        """Remove all filters of a subscriber; return their owners, one per filter."""
+        """Remove all filters of a subscriber.
+
+        Returns, for each filter, the index of the retained log entry that set it, or 0.
+        """
         own = self._own.get(subscriber)
         filters = [] if own is None else sorted(own.owners)
         return [owner for where in filters for owner in self.remove(subscriber, *where)]
@@ -225,7 +236,10 @@ class Subscriptions:
         return fitting[0] if len(fitting) == 1 else sorted(set().union(*fitting))
 
     def are_alike(self, keys: Collection[str]) -> bool:
-        """Return True only if all these keys have the same subscribers."""
+        """Return True only if all these keys have the same subscribers.
+
+        This is a quick test, which can return False even if they do.
+        """
         length = next(reversed(self._lengths), 0)
         return min(keys)[:length] == max(keys)[:length] and self._keys.keys().isdisjoint(keys)
 
@@ -289,15 +303,15 @@ class Subscriptions:
 
     @property
     def snapshot_bytes(self) -> int:
-        """The cost of loading all filters, as the bytes of ordinary data that take as long."""
+        """The cost of restoring the filters, as bytes of snapshot data that take as long."""
         return 500 * self._count
 
     def snapshot(self) -> object:
         """Return [subscriber, [kind, text, owner], ...] for each subscriber, in ascending order.
 
-        An owner of 0 is omitted. A subscriber whose only filter is `EVERYTHING`, with no owner, is
-        stored as just its number. This keeps a lock's single snapshot record small even if 100,000
-        sessions watch the lock.
+        `owner` is the index of the retained log entry that set the filter, and is omitted if 0. A
+        subscriber whose only filter is `EVERYTHING`, with no owner, is stored as just its number.
+        This keeps a lock's single snapshot record small even if 100,000 sessions watch the lock.
         """
         return [
             subscriber if own.owners == _JUST_EVERYTHING else [subscriber, *own.filters()]
@@ -382,7 +396,8 @@ def _count_down(counts: dict[int, int], length: int) -> None:
 class SubscribedMachine(Machine):
     """Base class of machines that sessions can subscribe to.
 
-    With `Retention.ENTRIES`, each subscription is an item of the entry that created it.
+    With `Retention.ENTRIES`, the log entry that created a subscription is retained until the
+    subscription ends.
     """
 
     keys_watched: ClassVar[Set[str] | None] = frozenset()
@@ -452,7 +467,7 @@ class SubscribedMachine(Machine):
         return True
 
     def tell(self, context: Context, kind: str, payload: object = None) -> None:
-        """Publish an event to all watchers.
+        """Publish an event to all sessions that watch the whole resource.
 
         Args:
             context: The context of the current log entry.
@@ -476,7 +491,7 @@ class SubscribedMachine(Machine):
         return self._subscriptions.count(session)
 
     def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
-        """Report each session that gains or loses a filter."""
+        """Arrange to call `changed(session)` whenever a session gains or loses a subscription."""
         self._subscriptions.on_change = changed
 
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
@@ -494,7 +509,7 @@ class SubscribedMachine(Machine):
         self.cut_subscriptions(context, session)
 
     def cut_subscriptions(self, context: Context, session: int) -> bool:
-        """Remove only a session's subscriptions, and return whether it had any."""
+        """Remove a session's subscriptions but not its other state. Return whether it had any."""
         owners = self._subscriptions.drop(session)
         context.worked(len(owners))
         if self.retention is Retention.ENTRIES:

@@ -2,11 +2,11 @@
 
     resource --events--> Feed --those that match--> Watch (a bounded buffer) --> async for
 
-A watch is complete from its `revision` on. If it loses events, because the session expired, the
-servers dropped them or the buffer overflowed, the watch is *cut*: its next item is a `Resync` with
-the current state. An overflow cuts only that watch. Each primitive supplies a `Source`, which
-selects and decodes events and reads the state. A map with a history replays the lost events
-instead (maps/map_replay.py).
+A watch delivers every change after its `revision`. If it loses events, because the session expired,
+the servers dropped them or the buffer overflowed, the watch is *cut*: its next item is a `Resync`
+with the current state. An overflow cuts only that watch. Each primitive supplies a `Source`, which
+selects and decodes events and reads the state. A map with a history replays the lost events instead
+(maps/map_replay.py).
 
 An initial state, a `Resync` and a listing of several pages are all read at one revision:
 
@@ -72,17 +72,18 @@ class Resync(Generic[S]):
       limit is N events or 16 MiB instead, and the largest unread write counts as one event;
     * if the client has not acknowledged 65,536 events or 16 MiB, the default limits of a session,
       because its event loop or network is too slow;
-    * if one command produces over 200,000 events. For `clear`, `delete_prefix` and the removal of a
-      session's keys, the limit is 50,000 events or 1,000 keys, and `clear` also has one of 256 KiB.
-      Every watch of that resource is then resynchronized.
+    * if one command produces over 200,000 events. For `clear`, `delete_many`, `delete_prefix` and
+      the removal of a session's keys, the limit is 50,000 events or 1,000 keys, and `clear` also
+      has one of 256 KiB. Every watch of that resource is then resynchronized.
 
-    A map with a history replays missed events instead. A slow reader does not delay other readers.
-    A `Resync` is fetched in the background, so you can poll a watch with short timeouts.
+    A map with a history replays missed events instead, if it still has them. A slow reader does not
+    delay other readers. A `Resync` is fetched in the background, so you can poll a watch with short
+    timeouts.
 
     If the resource is deleted or broken before the `Resync` is fetched, the watch raises
-    `ResourceDeleted` or `ResourceBroken`, and the last changes may be missing. A watch that is
-    between sessions does not see a deletion. It resumes with a `Resync` of whichever resource now
-    has that name.
+    `ResourceDeleted` or `ResourceBroken`, and the last changes may be missing. A watch does not see
+    a deletion that happens after its session has expired and before it subscribes again. It resumes
+    with a `Resync` of whichever resource now has that name.
     """
 
     snapshot: S
@@ -95,7 +96,7 @@ class WatchBacklog:
     """Gives a `Source` the events that arrive during one attempt to read the state."""
 
     resource: ResourceHandle
-    """The resource to read. It changes when a watch follows a deletion."""
+    """The resource to read. With `follow=True`, a recreated resource replaces a deleted one."""
     _take: Callable[[int], list[WatchEvent]]
     pages: int = 0
 
@@ -160,7 +161,7 @@ class StateSource(Generic[C_co]):
 
 
 class _Cut(Exception):
-    """The backlog has a gap, so the state must be read again."""
+    """The watch has missed events, so its attempt to read the state or a batch is abandoned."""
 
 
 async def _list_changes(source: Source[C], events: list[WatchEvent], _: int) -> list[C] | None:
@@ -192,9 +193,11 @@ class Watch(Reader[WatchEvent, C]):
     Only one task can read at a time. Cancelling a read loses no event.
 
     - The buffer holds the unread changes after `revision`, in log order. After an overflow or a
-      lost subscription it stays empty until the next read resynchronizes the watch.
+      lost subscription it stays empty until the next read resynchronizes the watch, unless the
+      watch can catch up from a map's history.
     - During resynchronization, buffered changes update the snapshot instead of being delivered.
-    - An ended watch stays ended, but delivers its buffered changes first.
+    - An ended watch delivers its buffered changes first. It then stays ended, unless `follow=True`
+      moves it to a recreated resource.
     """
 
     _ITEMS, _ANOTHER = "changes", "a watch"
@@ -227,7 +230,8 @@ class Watch(Reader[WatchEvent, C]):
 
         `_most_extra` is reset when an event arrives at an empty buffer.
 
-        The largest unread write counts as one event, because it arrives before a reader can run.
+        The largest unread write counts as one event towards the buffer's limit, because all its
+        events arrive before the application can read any.
         """
         self._make_batch: Callable[[list[WatchEvent], int], Awaitable[Any]] | None = None
         """If set, combines all events up to a revision into one item. None results are skipped."""
@@ -381,7 +385,7 @@ class Watch(Reader[WatchEvent, C]):
         return None
 
     async def _begin(self) -> None:
-        """Buffer every event after `revision` from now on."""
+        """Subscribe if necessary, and set `revision` so that every later event is buffered."""
         if (subscribed := await self._resume()) is None:
             self.revision = max(self.revision, self._feed.index)
         else:
@@ -390,7 +394,10 @@ class Watch(Reader[WatchEvent, C]):
             self._take_until(subscribed)
 
     async def _read_state(self, retry: Retry) -> C:
-        """Read the current state, and repeat that if events were missed meanwhile."""
+        """Read the current state, and repeat that if events were missed meanwhile.
+
+        Raises Overloaded after `_CUTS_MAX` such attempts.
+        """
         self._room = max(self._buffer_max, _READING_EVENTS)
         try:
             for _ in range(_CUTS_MAX):
@@ -433,7 +440,10 @@ class Watch(Reader[WatchEvent, C]):
         return index
 
     def _take_until(self, index: int) -> list[WatchEvent]:
-        """Remove and return the buffered events up to `index`."""
+        """Remove and return the buffered events up to `index`, and advance `revision` to it.
+
+        Raises `_Cut` if events may have been missed.
+        """
         if self._is_cut:
             raise _Cut
         taken = []
