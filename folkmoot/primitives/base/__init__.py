@@ -13,7 +13,9 @@ Read `proxy.py` first. Then read `grant_queue.py`, `grant_machine.py` and `grant
 grants, or `waiting_machine.py` and `waiting.py` for conditions.
 
 Fencing tokens strictly increase. Custom machines inherit from these classes, so a change in their
-replicated behaviour requires a program feature level.
+replicated behaviour requires a new feature level, which takes effect only when every server
+supports it.
 
-Within `primitives`, it may import `grants`, `watching`, `values` and the maps' expiry encoding.
+Within `primitives`, this package may import `grants`, `watching`, `values` and the maps' expiry
+encoding.
 """

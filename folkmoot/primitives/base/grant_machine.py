@@ -8,15 +8,17 @@ Pure: no I/O, no clock, no randomness. `grant_proxy.py` is the client side.
                Subclasses add the commands that acquire and evict.
     events     to a claim's owner: see `grant_queue.py`; to subscribers:
                granted [party, ...]         see `Party`
-               freed [[token, ...], cause]  "released", "expired" (with the session), "evicted",
-                                            or "handed over" (to another session)
+               freed [[token, ...], cause]  "released", "evicted", "expired" (its session or lease
+                                            ended, or a handed-over grant was never requested),
+                                            "handed over" (to another session), or a subclass's own
 
 Invariants:
 
 * Fencing tokens strictly increase.
 * A claim ends when it is released, withdrawn or evicted, when its wait times out, or when its
   session ends. If a session has thousands of resources open, the machine may learn of its end
-  several batches later.
+  several batches later. A handed-over grant also ends if its new session does not request it in
+  time, and a claim that needs its client's confirmation ends if that client goes silent.
 * The log entry that ends a claim also grants the freed units to the next waiters, up to
   `GRANTED_MAX` of them.
 * When a grant's TTL expires, its owner is only asked to stop and release it. The grant remains held
@@ -40,7 +42,9 @@ from folkmoot.primitives.watching.subscription_table import WatchedMachine
 PARTIES_LISTED_MAX = 1000
 """The most holders, and the most waiters, that `describe` lists. It also reports the totals."""
 GRANTED_MAX = 1000
-"""The most waiters that are granted at once. A deadline then continues with the rest."""
+"""The most waiters that one call of `grant_next` serves. A timer that is due immediately then
+serves the rest.
+"""
 _NEXT = "next"
 
 Label = Annotated[str, Size(256)]
@@ -69,8 +73,8 @@ class HeldState(TypedDict):
 class HeldMachine(WatchedMachine):
     """Base class of machines that grant units of a fixed capacity in FIFO order.
 
-    - Either the first waiter needs more units than are free, or granting has paused to limit the
-      work of one log entry, and a deadline that resumes it is due.
+    - If there are waiters, either the first needs more units than are free, or granting has paused
+      to limit the work of one log entry, and a deadline that resumes it is due.
 
     Args:
         config: The resource's configuration.
@@ -105,6 +109,9 @@ class HeldMachine(WatchedMachine):
     ) -> int:
         """Grant units to the calling session, or queue its request.
 
+        A lease's repeated request continues its existing claim. If another session has handed over
+        a grant of the same size to the caller, the request receives that grant.
+
         Args:
             context: The context of the current log entry.
             request: The request number that the client chose.
@@ -128,15 +135,16 @@ class HeldMachine(WatchedMachine):
         claim = self._grants.claim(
             context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
         )
-        # A session that has to wait must not be blocked by grants that were handed over to it.
+        # Unused grants that another session handed over to this one could block this request. If
+        # the request was not granted, release them.
         is_denied = self._grants.inherited and not (claim and claim.token)
         # `lives` is false if another request of the same `wait_any` call has already won.
         if is_denied and context.lives(context.session, request):
             self._give_up_inherited(context)
             if claim is not None:
                 return 0  # if the claim has just been granted, an event reports that
-            # The released units may have gone to so many waiters that a limit is reached. The state
-            # has already changed, so the command can no longer fail.
+            # Retry with the released units. If they went to other waiters, the limit on holders may
+            # now be reached. Suppress that error: a command must not fail after changing state.
             with suppress(LimitExceeded):
                 claim = self._grants.claim(
                     context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
@@ -147,10 +155,10 @@ class HeldMachine(WatchedMachine):
         return claim.token
 
     def _give_up_inherited(self, context: Context) -> None:
-        """Release the grants that were handed over to the calling session and not yet adopted.
+        """Release the unused grants that another session has handed over to the calling session.
 
-        Their sizes differ from the one that the session now requests, so the request could not
-        adopt them, and would otherwise wait for its own session.
+        Their sizes differ from the one that the session now requests, so the request could not use
+        them, and would otherwise wait for its own session.
         """
         for claim in self._grants.inherited_by(context.session):
             context.accept()
@@ -235,6 +243,9 @@ class HeldMachine(WatchedMachine):
     def withdraw(self, context: Context, request: int) -> bool:
         """End one of the calling session's claims, whether waiting or holding.
 
+        If a lease's call withdraws a grant that a different call has also requested, the grant
+        stays.
+
         Args:
             context: The context of the current log entry.
             request: The request number that the client chose.
@@ -274,6 +285,8 @@ class HeldMachine(WatchedMachine):
     def extend(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
         """Replace a grant's TTL. When it expires, the holder is asked to release.
 
+        A holder that has already been asked to release gets `NotHeld`.
+
         Args:
             context: The context of the current log entry.
             token: The grant's fencing token.
@@ -290,6 +303,8 @@ class HeldMachine(WatchedMachine):
     @frees
     def folkmoot_add_ttl(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
         """Add to a grant's TTL, if it has one.
+
+        A holder that has already been asked to release gets `NotHeld`.
 
         The `folkmoot_` prefix avoids a clash with the commands of subclasses.
 
@@ -314,8 +329,8 @@ class HeldMachine(WatchedMachine):
     def on_deadline(self, context: Context, key: str) -> None:
         """Handle a deadline, then grant any free capacity to waiters.
 
-        The deadline may end a handed-over grant that was never adopted, time out a waiter, or ask a
-        holder whose TTL has expired to release.
+        The deadline may end a handed-over grant that its new session never requested, time out a
+        waiter, or ask a holder whose TTL has expired to release.
         """
         if key.startswith(HEIR):
             claim = self._grants.holders[int(key.removeprefix(HEIR))]
@@ -338,21 +353,25 @@ class HeldMachine(WatchedMachine):
             self.grant_next(context)
 
     def keeps_open(self, context: Context, session: int) -> bool:
-        """Return whether the session has handed-over grants that it has not yet adopted.
+        """Return whether the session was handed grants that none of its tasks has requested yet.
 
         No proxy knows of these grants, so the resource must stay open for the session.
         """
         return self._grants.has_inherited(session)
 
     def session_offered(self, context: Context, session: int) -> None:
-        """Prepare a hand-over: stop the session's unadopted grants from timing out."""
+        """Prepare to hand over the session's grants to a successor.
+
+        Grants that the session itself was handed, but never requested, no longer time out, so that
+        they reach the successor too.
+        """
         self._grants.offer(context, session)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Transfer the grants of `session` to the session `heir`, with new tokens.
 
-        A transferred grant ends at log time `until`, unless a request of `heir` has adopted it.
-        Grants that `session` was already asked to release are released instead of transferred.
+        A transferred grant ends at log time `until`, unless `heir` has requested it by then. Grants
+        that `session` was already asked to release are released instead of transferred.
         """
         own = self._grants.of_session(session)
         held = [one for one in own if one.token]
@@ -415,8 +434,10 @@ class HeldMachine(WatchedMachine):
 
     @property
     def stays_until(self) -> int:
-        """The last fencing token. The resource must be kept until the log index reaches it, so that
-        a recreated resource cannot repeat a token.
+        """The log index until which the resource must be kept, which is its last fencing token.
+
+        Tokens start from the log index but can run ahead of it. A resource that was discarded and
+        recreated sooner could repeat a token.
         """
         return self._grants.tokens.last
 
@@ -435,7 +456,8 @@ class HeldMachine(WatchedMachine):
     def _held(self, context: Context, token: int) -> Claim:
         """Return the calling session's granted claim with this token, or raise NotHeld.
 
-        A handed-over grant does not count until the session has adopted it.
+        A grant that was handed over from another session does not count until the calling session
+        has requested it.
         """
         claim = self._grants.holders.get(token)
         if claim is None or claim.session != context.session or claim.until == INHERITED:
@@ -481,7 +503,7 @@ class SharedMachine(HeldMachine):
         return self.parties(context)
 
     def reduce(self, context: Context, token: int, part: int) -> None:
-        """Shrink a grant and offer the freed units to waiters.
+        """Shrink a grant if it has more than `part` units, and offer the freed units to waiters.
 
         Args:
             context: The context of the current log entry.

@@ -1,8 +1,9 @@
 """Base classes for proxies that acquire grants, such as locks and semaphores.
 
-The body of `async with` is cancelled before the cluster can give its grant to another session. It
-then raises `LockLost` or the primitive's equivalent, so a block that completes held its grant
-throughout (see `guarded_grant.py`).
+If the session is about to expire, the body of `async with` is cancelled before the cluster can give
+its grant to another session. After an eviction, the body is cancelled when the client is notified.
+In both cases the block raises `LockLost` or the primitive's equivalent (see
+`grants/guarded_grant.py`).
 
 `grant_machine.py` is the server side.
 """
@@ -88,8 +89,9 @@ class Freed:
 
     tokens: tuple[int, ...]
     cause: Literal["released", "expired", "evicted", "handed over"]
-    """`"released"` by the holder, `"expired"` with its session, `"evicted"` by an operator, or
-    `"handed over"` to another process. A hand-over is followed by `Taken`.
+    """`"released"` by the holder, `"expired"` with its session or lease, `"evicted"` by an
+    operator, or `"handed over"` to another process. A hand-over is followed by `Taken`, and later
+    by `"expired"` if the new process does not request the grant in time.
     """
     revision: int
 
@@ -144,7 +146,7 @@ def held_words(
         lost: The error to raise when a grant is lost.
         timeout: The error to raise when a wait times out.
         token: Extracts the fencing token from the acquiring command's result.
-        is_exclusive: Reject a request from a task that already holds or awaits a grant.
+        is_exclusive: Reject a request that would wait inside a block that holds the same resource.
 
     Returns:
         The value for the proxy's `_words` class attribute.
@@ -189,12 +191,13 @@ class Held(Proxy):
             grant: The grant, or `None` for the one that the calling task acquired.
             ttl: Seconds from now until the grant is revoked.
             add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
             BadCommand: `add` is true, and a server runs a release that lacks it.
+            UsageError: `ttl` is not positive, or the grant belongs to a lease or another resource.
         """
         grant = self._grant(grant)
         grant.check()
@@ -308,7 +311,7 @@ class Shared(Held, Watchable):
 
         Args:
             token: The grant's fencing token.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the grant existed.

@@ -17,8 +17,9 @@ events, which arrive in log order and are never dropped:
     ended      [request, token, cause]   the claim was removed by force (token 0: it was waiting)
     revoked    [request, token, cause]   the holder is asked to release, but still holds
 
-A fourth field in `grant` asks for a confirmation (`core/state/sessions/provisional.py`). If a claim
-is granted without waiting, the command's result reports the grant, and no event is sent.
+A fourth field in `grant` asks the client to confirm that it has received the grant
+(`core/state/sessions/provisional.py`). If a claim is granted without waiting, the command's result
+reports the grant, and no event is sent.
 
 A request for a lease may be repeated, from any process, and then continues the same claim. Several
 calls may thus share one claim, so they are notified when one of them ends it: by `ended` with the
@@ -95,8 +96,9 @@ class Claim:
     until: int | None = None
     """For a waiter, the log time in ms of its timeout, or None if it has none.
 
-    For a holder, normally None. Otherwise the log time at which it was asked to release, or
-    `INHERITED` if the grant was handed over and has not been adopted.
+    For a holder, it is normally None. It is the log time at which the holder was asked to release,
+    if it was, or `INHERITED` if the grant was handed over to a session that has not requested it
+    yet.
     """
     priority: int = 0
     token: int = 0
@@ -121,7 +123,10 @@ _released_fields = attrgetter(*(field.name for field in attrs.fields(Claim)[:-1]
 
 
 def _fields(claim: Claim) -> tuple[object, ...]:
-    """Return a claim's snapshot record. A zero `attempt` is omitted, for earlier releases."""
+    """Return a claim's snapshot record.
+
+    An `attempt` of 0 is omitted, so that earlier releases, which lack that field, can load it.
+    """
     fields: tuple[object, ...] = _released_fields(claim)
     return (*fields, claim.attempt) if claim.attempt else fields
 
@@ -227,8 +232,9 @@ class GrantQueue:
     ) -> list[tuple[int, int]]:
         """Return the claims in `waiting` that cannot be granted while the claims `others` remain.
 
-        Deadlock detection uses this. Claims are given as (session, request). All other holders are
-        assumed to release eventually. Only the first `WALKED_MAX` waiters are examined.
+        Deadlock detection uses this. Claims are given as (session, request). Holders that are not
+        in `others` are assumed to release eventually. Only the first `WALKED_MAX` waiters are
+        examined.
         """
         staying = [claim for key in others if (claim := self.find(*key)) is not None]
         taken = sum(claim.part for claim in staying if claim.token)
@@ -297,7 +303,8 @@ class GrantQueue:
             if timeout_ms is not None:
                 claim.until = context.time + timeout_ms
                 context.set_deadline(_deadline_key(claim), claim.until)
-        # `note_request` checks this too, but checking here saves a call for an ordinary lock.
+        # Only a request number above `NUMBER_MAX` can need the client's confirmation.
+        # `note_request` checks that too, but checking here saves a call for an ordinary lock.
         if request > NUMBER_MAX:
             note_request(context, request, is_new=True, waits=not is_free)
         return claim
@@ -307,7 +314,8 @@ class GrantQueue:
     ) -> Claim | None:
         """Continue the calling lease's claim with this request number, if there is one.
 
-        A waiter keeps its place and gets the new timeout.
+        A waiter keeps its place and gets the new timeout. A holder that was asked to release is
+        asked again. Raise ConditionFailed if the claim has a different number of units.
         """
         claim = self.find(context.session, request)
         if claim is None:
@@ -353,8 +361,9 @@ class GrantQueue:
     def _next(self, context: Context) -> Claim | None:
         """Return the first waiter whose session is alive and still wants the grant.
 
-        Unwanted claims before it are removed now, ahead of their `drop_session` or `withdraw`, so
-        that they do not keep later waiters from free capacity.
+        Waiters ahead of it whose session has ended, or whose `wait_any` call has completed, are
+        removed. Leaving them until `drop_session` or `withdraw` would keep later waiters from free
+        capacity.
         """
         while (first := self._ranks.first()) is not None:
             claim = self._queue[first[-1]]
@@ -375,13 +384,14 @@ class GrantQueue:
     def hand_over(self, context: Context, claim: Claim, heir: int, until: int) -> None:
         """Transfer a grant to the session `heir`, with a new token and no TTL.
 
-        The grant ends at log time `until`, unless a request of `heir` has adopted it by then.
+        The grant ends at log time `until`, unless `heir` has requested it by then.
         """
         self.remove(context, claim)
         context.note("handed over", claim.session, claim.token)
         claim.session, claim.token = heir, self.tokens.draw(context.index)
         claim.request = _FIRST_REQUEST | claim.token % _FIRST_REQUEST
-        # Only a third-party client could have used a request number in this range.
+        # Skip request numbers that are in use. Our clients never choose numbers in this range, but
+        # a third-party client could.
         while self.find(heir, claim.request) is not None:
             claim.request = _FIRST_REQUEST | (claim.request + 1) % _FIRST_REQUEST
             context.worked(1)
@@ -417,13 +427,13 @@ class GrantQueue:
         return claim
 
     def inherited_by(self, session: int) -> list[Claim]:
-        """Return the grants that were handed over to a session and that it has not adopted."""
+        """Return the grants that were handed over to a session and that it has not requested."""
         # Sort by token for determinism: the key order of `inherited` differs after a restore.
         claims = (one for mine in self._inherited_parts(session).values() for one in mine.values())
         return sorted(claims, key=attrgetter("token"))
 
     def has_inherited(self, session: int) -> bool:
-        """Return whether the session has a handed-over grant that it has not adopted."""
+        """Return whether the session was handed a grant that it has not requested yet."""
         return bool(self._inherited_parts(session))
 
     def _inherited_parts(self, session: int) -> dict[int, dict[int, Claim]]:
@@ -432,8 +442,8 @@ class GrantQueue:
     def offer(self, context: Context, session: int) -> None:
         """Prepare the session's grants for a hand-over.
 
-        Grants that the session itself inherited and never adopted no longer time out, so that they
-        reach its successor too.
+        Grants that the session itself was handed, but never requested, no longer time out, so that
+        they reach its successor too.
         """
         claims = self._claims.get(session, {}).values()
         inherited = self.inherited_by(session)
@@ -498,7 +508,11 @@ class GrantQueue:
             tell_of_ejection(context, claim.session, claim.request, claim.token, cause)
 
     def revoke(self, context: Context, claim: Claim, cause: str) -> None:
-        """Ask a holder to stop and release, unless it was already asked or is not yet adopted."""
+        """Ask a holder to stop and release.
+
+        Do nothing if it was already asked, or if the grant was handed over to a session that has
+        not requested it yet.
+        """
         if claim.until is None:
             if claim.ttl_ms:
                 context.clear_deadline(_holding_key(claim))
@@ -639,7 +653,8 @@ _HOLDING = "hold:"
 
 
 def _provisional(context: Context) -> ProvisionalClaims | None:
-    """Return the table of claims that clients must confirm.
+    """Return the table of claims that are dropped if their clients go silent before confirming the
+    grant.
 
     Return None in a transaction's dry run and in unit tests, whose contexts have no such table.
     """
@@ -647,13 +662,16 @@ def _provisional(context: Context) -> ProvisionalClaims | None:
 
 
 def note_request(context: Context, request: int, *, is_new: bool, waits: bool) -> None:
-    """Report a new or repeated claim to the table of claims that clients must confirm."""
+    """Record a new or repeated claim, if its client has promised to confirm the grant.
+
+    If such a claim has to wait, the cluster drops it when the client goes silent before confirming.
+    """
     if request > NUMBER_MAX and (claims := _provisional(context)):
         claims.requested(request, is_new=is_new, waits=waits)
 
 
 def note_end(context: Context, owner: int, request: int) -> None:
-    """Report a removed claim to the table of claims that clients must confirm."""
+    """Stop expecting the client's confirmation of a claim that has been removed."""
     if request > NUMBER_MAX and (claims := _provisional(context)):
         claims.ended(owner, request)
 

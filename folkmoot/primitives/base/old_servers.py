@@ -1,4 +1,4 @@
-"""Recognize how servers of earlier releases refuse the map family's newer calls."""
+"""Recognize how older servers refuse newer calls of maps, and of primitives built on maps."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def lacks_query(error: BadCommand) -> bool:
 
 @contextmanager
 def needing_entry_pages(where: object) -> Iterator[None]:
-    """Raise a clearer error if the server cannot list versions."""
+    """Raise a clearer error if the server is too old to list map entries with their versions."""
     try:
         yield
     except BadCommand as error:

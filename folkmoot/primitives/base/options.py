@@ -34,7 +34,11 @@ OMITTED: Any = _Omitted.OMITTED
 
 
 def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | None:
-    """Return None for `OMITTED`. Warn of an explicit None, which may come from a failed look-up."""
+    """Return a destructive call's filter argument, or None (match everything) if it was omitted.
+
+    An explicit None also matches everything, but causes a warning, because it may be the result of
+    a failed look-up.
+    """
     if argument is None:
         report_unapplied("none", proxy, call, effect)
     return None if argument is OMITTED else argument
@@ -64,9 +68,11 @@ class ReadOptions(TypedDict, total=False):
     consistency: Consistency | str
     """One of `"linearizable"` (the default), `"lease"` and `"sequential"`."""
     at_least: int
-    """The oldest revision that the result may reflect. It can come from another process."""
+    """The oldest revision that the result may reflect, such as that of another process's write."""
     timeout: Duration | None
-    """Seconds to wait before raising `OperationTimeout`. By default there is no limit."""
+    """Seconds to wait before raising `OperationTimeout`. The default is
+    `client.operation_timeout_s`, or no limit if that is not set.
+    """
 
 
 class WriteOptions(TypedDict, total=False):
@@ -76,7 +82,8 @@ class WriteOptions(TypedDict, total=False):
     """A grant that must still be held. Otherwise the write raises `Fenced`."""
     timeout: Duration | None
     """Seconds to wait before raising `OperationTimeout` (not applied) or `OutcomeUnknown` (possibly
-    applied). By default the call waits for as long as the session lasts.
+    applied). The default is `client.operation_timeout_s`. If that is not set, the call waits for as
+    long as the session lasts.
     """
 
 

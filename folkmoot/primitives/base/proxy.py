@@ -45,7 +45,8 @@ class Proxy:
     A subclass sends commands with `_write()`, runs queries with `_read()`, and creates watches with
     `_watch()`. These methods are part of the public interface.
 
-    In both APIs, a pickled proxy is rebuilt from its constructor's arguments.
+    In both the async and the blocking API, a pickled proxy is rebuilt from its constructor's
+    arguments.
     """
 
     _waits_by: ClassVar[tuple[str, ...]] = ()
@@ -76,7 +77,7 @@ class Proxy:
             if hasattr(type(first), "_blocking_proxy"):  # a resource or cluster of `folkmoot.sync`
                 return first._blocking_proxy(cls, args, options)  # noqa: SLF001
             proxy = super().__new__(cls)
-            vars(proxy)["_folkmoot_arguments"] = args, options  # for `proxy_recipe.py`
+            vars(proxy)["_folkmoot_arguments"] = args, options  # pickling repeats this call
             return proxy
 
         __new__.__wrapped__ = __init__  # for `inspect.signature`
@@ -107,7 +108,7 @@ class Proxy:
             *args: The command's arguments, as plain data.
             fence: A grant that must still be held when the command is applied.
             lease: Act for this lease: the machine sees its number as `context.session`.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
             **unknown: Any other option raises `UsageError`, which names the calling method.
 
         Returns:
@@ -128,8 +129,8 @@ class Proxy:
         return self._resource.send(operation, *args, fence=fence, lease=lease).wait(timeout_s)
 
     def _note_revision(self, revision: int) -> None:
-        # Unlike `max`, this makes no function call, so the interpreter cannot switch here to a
-        # thread of the blocking API that updates the same proxy.
+        # Threads of the blocking API may update the same proxy. Calling `max` would allow a thread
+        # switch between the read and the write, which could lose the higher revision.
         if revision > self._revision:
             self._revision = revision
 
@@ -149,7 +150,7 @@ class Proxy:
             *args: The query's arguments, as plain data.
             consistency: The consistency level.
             at_least: The oldest revision that the result may reflect.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
             **unknown: Any other option raises `UsageError`, which names the calling method.
 
         Returns:

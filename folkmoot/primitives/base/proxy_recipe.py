@@ -18,7 +18,10 @@ Recipe = Callable[[Any], Any]
 
 
 def recipe_of(value: object, cluster: object) -> Recipe:
-    """Describe a proxy of an async cluster, or an argument of its constructor."""
+    """Return a picklable function that, given an async cluster, rebuilds `value` for that cluster.
+
+    `value` is a proxy, or an argument of a proxy's constructor.
+    """
     if value is cluster:
         return _cluster
     if isinstance(value, ResourceHandle) and value.client.cluster is cluster:
@@ -38,7 +41,10 @@ def call_recipe(
     options: Mapping[str, object],
     describe: Callable[[object], Recipe],
 ) -> Recipe:
-    """Describe a constructor call, given a function that describes each argument."""
+    """Return a picklable function that, given a cluster, repeats a call of the constructor `kind`.
+
+    `describe` turns each argument into a function that rebuilds it for that cluster.
+    """
     named = {name: describe(value) for name, value in options.items()}
     return partial(_construct, kind, [describe(value) for value in args], named)
 

@@ -1,6 +1,6 @@
-"""A list that is cut off at the front: a topic's messages, or the blocks of a map's history.
+"""A list that drops its oldest items first. It stores a topic's messages or a map's history.
 
-Pure: no I/O, no clock, no randomness. The owner decides what to keep.
+Pure: no I/O, no clock, no randomness. The machine that uses the list decides when to drop items.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from folkmoot.core.util.disposal import STEP_ITEMS, dispose, emptying
 
 PAGE_BYTES_MAX = 256 << 10
-"""Bytes of messages in one page (at least one message comes in any case)."""
+"""The most message bytes in one page. A page includes its first message even if that is larger."""
 
 Message = tuple[int, int, bytes]
-"""A strictly increasing number, a non-decreasing stamp, and the data. In a topic, the number is the
-revision and the stamp is the log time.
+"""A retained item: (strictly increasing number, non-decreasing stamp, data). In a topic, the number
+is the message's revision, and the stamp is the log time of its publication.
 """
 _DROPPED: Message = (0, 0, b"")
 
@@ -89,7 +89,11 @@ class Retained:
         return _page(self._messages[first : first + limit])
 
     def last_stamped(self, stamp: int) -> int:
-        """Return the number of the newest message with at most this stamp, or else `floor`."""
+        """Return the number of the newest message whose stamp (its second field) is at most
+        `stamp`.
+
+        If no such message is retained, return `floor`, the number of the last dropped message.
+        """
         end = bisect_right(self._messages, stamp, lo=self._start, key=lambda m: m[1])
         return self._messages[end - 1][0] if end > self._start else self.floor
 
@@ -101,12 +105,13 @@ class Retained:
         return page, end - len(page) > self._start
 
     def snapshot(self) -> list[object]:
-        """Return the head, the floor and the messages."""
+        """Return the newest revision, the last dropped revision, and the retained messages."""
         return [self.head, self.floor, [list(message) for message in self._messages[self._start :]]]
 
     def restore(self, head: int, floor: int) -> None:
-        """Restore `head` and `floor`. Then call `restore_message` for each message, oldest
-        first.
+        """Restore the newest revision (`head`) and the last dropped revision (`floor`).
+
+        Then call `restore_message` for each message, oldest first.
         """
         self.head, self.floor = head, floor
 

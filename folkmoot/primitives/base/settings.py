@@ -43,7 +43,9 @@ async def write_settings(
 async def read_settings(
     read: Callable[..., Coroutine[Any, Any, tuple[Any, int]]], options: ReadOptions
 ) -> dict[str, int]:
-    """Return the settings in effect, by the machine's names, using a proxy's `_read`."""
+    """Query the current settings with a proxy's `_read`. The keys are the machine's
+    setting names.
+    """
     with requires_upgrade("settings()"):
         config, _ = await read(ConfigurableMachine.folkmoot_get_settings, **options)
     return dict(config)

@@ -5,7 +5,7 @@ Pure: no I/O, no clock, no randomness.
     commands   folkmoot_configure({name: value, or nil for the default}) -> all settings
     queries    folkmoot_get_settings() -> all settings
 
-The command enters the log only once every member has it
+The command enters the log only once every server's release supports it
 (core/replica/membership/machine_versions.py). Until a resource is configured, its behavior and
 snapshot format are those of earlier releases.
 """
@@ -34,7 +34,8 @@ class ConfigurableMachine(Machine):
     """
 
     def __init_subclass__(cls) -> None:
-        # Machine inherits operations from the first base only.
+        # `Machine` inherits commands and queries from the first base class only, so add this
+        # mixin's explicitly.
         cls.commands = {**ConfigurableMachine.commands, **cls.commands}
         cls.queries = {**ConfigurableMachine.queries, **cls.queries}
         super().__init_subclass__()
@@ -62,7 +63,7 @@ class ConfigurableMachine(Machine):
         raise NotImplementedError(f"{type(self).__name__}.folkmoot_reconfigure")
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt a result of `folkmoot_config`, without touching the data."""
+        """Load settings that `folkmoot_config` returned, without changing the resource's data."""
         raise NotImplementedError(f"{type(self).__name__}.folkmoot_load_config")
 
     def folkmoot_validate(
@@ -88,7 +89,8 @@ class ConfigurableMachine(Machine):
         """Append the settings to a state that is about to be stored, if they were configured."""
         if not self.folkmoot_is_configured:
             return state
-        # Appended, because some states are already nested as deeply as the codec allows.
+        # Append the settings instead of wrapping the state in another list, because some states are
+        # already nested as deeply as the codec allows.
         return [*state, {_SETTINGS: self.folkmoot_config()}]
 
     def folkmoot_unwrap(self, data: list[Any]) -> list[Any]:

@@ -42,14 +42,18 @@ class TimedWait:
         self._query: ReadCall | None = None
 
     def start(self, is_over: Callable[[], bool]) -> None:
-        """Schedule the query for the holders."""
+        """Schedule a query shortly before the timeout, so that the error can name the holder.
+
+        This applies only to locks, read-write locks and semaphores, and only with a nonzero
+        timeout.
+        """
         if self.timeout_s and self._resource.type_name in _TYPES_WITH_HOLDERS:
             delay_s = max(self.timeout_s - HOLDER_QUERY_LEAD_S, self.timeout_s / 2)
             self._resource.client.expire_after(_Timer(is_over, self._ask), delay_s)
 
     def _ask(self) -> None:
         query = ReadCall(self._resource, "describe", (), Consistency.SEQUENTIAL, 0)
-        with suppress(FolkmootError):  # an overloaded or closed client omits the holders
+        with suppress(FolkmootError):  # if the query cannot be sent, the error names no holder
             self._resource.client.read(query)
             self._query = query
 

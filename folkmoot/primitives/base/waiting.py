@@ -44,7 +44,7 @@ class Waits:
     client: str
     """The name of the session's client."""
     since: float
-    """Log time in seconds."""
+    """Log time at which the wait began, in seconds."""
 
     @classmethod
     def all(cls, found: WaitersState) -> tuple[int, tuple[Waits, ...], float]:
@@ -73,7 +73,9 @@ class _Wait(Request):
         self.resource = resource
         self.key = next_request(client.numbers, client.requests.keys_of(resource))
         self.is_accepted = False
-        """Whether the cluster has confirmed the command."""
+        """Whether the cluster has responded to the command that starts the wait, without
+        an error.
+        """
         self._title = title
         self._abandon = abandon
         self._result = Waiter[Answer]()
@@ -160,8 +162,9 @@ class Waiting(Proxy):
             *args: The command's remaining arguments.
             timeout: Seconds to wait. `None` means no limit.
             wanted: What the caller waits for, as named in the timeout's message.
-            again: Resend the command if the session is lost. `()` repeats `args`. Any other tuple
-                replaces them once the cluster has accepted the first command.
+            again: Resend the command after a temporary error, such as a lost session. `()` repeats
+                `args`. Any other tuple replaces them once the cluster has accepted the first
+                command.
 
         Returns:
             The answer and its revision.

@@ -96,7 +96,9 @@ class WaitList(Generic[T]):
 
 
 class _Wants(WaitList[list[Any]]):
-    """A wait list whose data is [log time, wanted], and which can find requests by `wanted`.
+    """A wait list that can find requests by the value that they wait for, called `wanted`.
+
+    Each request's data is [log time at which the wait began, wanted].
 
     - `_alike` indexes every request whose `wanted` value is not None.
     """
@@ -169,8 +171,8 @@ class WaitingMachine(WatchedMachine):
         Returns:
             The value that the command should return.
         """
-        # The high bits mark a request of `wait_any`, whose completion must be recorded. An ordinary
-        # request changes no state.
+        # The high bits mark a request of a `wait_any` call. Record its completion, so that the
+        # call's other requests are not fulfilled too. An ordinary request changes no state.
         if request >> NUMBER_BITS:
             if not context.lives(context.session, request):
                 return None
@@ -214,7 +216,9 @@ class WaitingMachine(WatchedMachine):
             self.answer(context, session, request, answer)
 
     def absent(self, context: Context) -> list[tuple[int, int]]:
-        """Return the waiting requests of ended sessions that `session_ended()` has yet to remove.
+        """Return the requests that are still stored but no longer wanted.
+
+        Either their session has ended, or another request of their `wait_any()` call has completed.
 
         Args:
             context: The context of the current log entry.
@@ -264,7 +268,10 @@ class WaitingMachine(WatchedMachine):
         return True
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the session's waiting requests. Waits on a counter also count towards quotas."""
+        """Count the session's waiting requests.
+
+        If the resource is a `Counter`, these waits also count towards quotas.
+        """
         return {"waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:

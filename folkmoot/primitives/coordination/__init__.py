@@ -12,5 +12,5 @@ They build on three mechanisms:
 Read `election.py` and `election_machine.py` first. `latch.py` and `group.py`, with their machines,
 introduce the other two mechanisms.
 
-Within `primitives`, it may import `maps`, `base`, `watching` and `values`.
+Within `primitives`, this package may import `maps`, `base`, `grants`, `watching` and `values`.
 """

@@ -55,8 +55,8 @@ Function = Callable[[T], Awaitable[object]]
 
 @lazy_attrs.frozen
 class Nomination(Generic[T]):
-    """A campaign's link to one client: the election, a function that waits for a term, and the
-    lease, if any.
+    """The client-specific parts of a campaign: the election's handle, a function that waits to be
+    elected, and the lease, if any.
     """
 
     resource: ResourceHandle
@@ -70,11 +70,13 @@ class _TermGuard(TaskGuard):
     def enter(self, task: object) -> None:
         if caller() is task:
             super().enter(task)
-        else:  # a thread runs the callbacks, and `lost` may close the cluster from that thread
+        # A thread runs the callbacks. Record it as the holder, so that closing the cluster from
+        # `on_lost` does not wait for that same thread.
+        else:
             self.runner = caller()
 
     def on_final(self) -> None:
-        self.stop()  # the application may release the term itself
+        self.stop()  # also stop `on_elected` if the application itself released the term
 
 
 def warn_unstarted(title: str) -> None:
@@ -134,7 +136,7 @@ class Candidacy(Loop, Generic[T]):
             self._notify()
 
     async def wait_elected(self, timeout: Duration | None) -> T:
-        """Return the current or next term."""
+        """Wait until the candidate leads, and return its term. Raise on a timeout or close."""
         with real_time.move_on_after(None if timeout is None else seconds(timeout)):
             await self._until(lambda: self.is_closed or self._is_leader)
         if self.term is not None and self.term.held and not self.is_closed:
@@ -146,7 +148,10 @@ class Candidacy(Loop, Generic[T]):
         )
 
     async def resign(self) -> None:
-        """End the current term, if any, and wait for its release."""
+        """End the current leadership term, if any, and wait for its release.
+
+        The wait is skipped if it would deadlock, as in one of the campaign's own callbacks.
+        """
         if (term := self._leading) is not None:
             claim_of(term).revoke(Ending("resigned"))
             await self._wait_for_functions(lambda: self._leading is not term)
@@ -161,7 +166,10 @@ class Candidacy(Loop, Generic[T]):
         self._notify()
 
     async def close(self) -> None:
-        """Stop, and wait for the release of the current term."""
+        """Stop campaigning, and wait until the leadership is released or the candidate withdrawn.
+
+        The wait is skipped if it would deadlock, as in one of the campaign's own callbacks.
+        """
         self.stop()
         await self._wait_for_functions(lambda: not self._is_running)
 
@@ -236,14 +244,17 @@ class Candidacy(Loop, Generic[T]):
                 try:
                     await self._lead(term, lead, block)
                 finally:
-                    if term.held:  # `lead` has failed or exited
+                    if term.held:  # `on_elected` raised an exception, possibly SystemExit
                         claim.revoke(Ending("resigned"))
                     await self._call(lost, term)
         finally:
             await self._release(term)
 
     async def _lead(self, term: T, lead: Function[T], block: anyio.CancelScope) -> None:
-        """Call `lead`, then wait for the term to end. If `lead` fails, set a delay and return."""
+        """Call `lead` (the `on_elected` callback), then wait for the leadership to end.
+
+        If `lead` fails, return at once, and set the delay before the candidate rejoins.
+        """
         began, has_failed = self.client.now(), False
         with block:
             if await self._call(lead, term):

@@ -75,7 +75,9 @@ class EphemeralEntry(Generic[V]):
         self._timeout = timeout
         """How long to wait for the name if another member is using it."""
         self._member: _Member | None = None
-        """The entry's tracked request, from the first successful join until it leaves."""
+        """The record that rejoins after a lost session. It is set from the first successful join
+        until the entry is removed, and never for a lease's entry.
+        """
 
     @property
     def is_listed(self) -> bool:
@@ -91,7 +93,8 @@ class EphemeralEntry(Generic[V]):
         return session_id != 0 and not self._resource.client.has_expired(session_id)
 
     async def obtain(self) -> Self:
-        """Add the entry without a block. It stays until `leave()`, or until its owner ends.
+        """Add the entry without a block. It stays until `leave()`, or until its client or lease
+        ends.
 
         With a lease, any process can repeat this, which replaces the value. An interrupted call
         may have added the entry: repeat it, or call `leave()`.
@@ -104,7 +107,9 @@ class EphemeralEntry(Generic[V]):
         return self
 
     async def leave(self, *, timeout: Duration | None = None) -> None:
-        """Remove the entry. Idempotent. With a lease, it need not be added through this object.
+        """Remove the entry. Idempotent.
+
+        With a lease, this also removes an entry that another object or process has added.
 
         Args:
             timeout: Seconds to wait for the response. The removal continues after a timeout.
@@ -112,7 +117,8 @@ class EphemeralEntry(Generic[V]):
         left = Deadline(self._resource.client.default_timeout_s if timeout is None else timeout)
         self._resource.client.check_alone(f"removing {self!r}")
         if (call := self._start_leaving()) is not None:
-            # If the owner has ended, the entry is already gone.
+            # If the session or lease has ended, or the resource was deleted, the entry is already
+            # gone.
             gone = SessionEnded if self._leased is None else LeaseLost
             with suppress(gone, ResourceDeleted):
                 await call.wait(left.seconds())
@@ -122,7 +128,7 @@ class EphemeralEntry(Generic[V]):
 
         Args:
             value: The new value.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         await self._update(lambda _: value, timeout)
 
@@ -228,7 +234,7 @@ class EphemeralEntry(Generic[V]):
         return self._sent_name(), self._data.to_send(), self._request
 
     def _sent_name(self) -> str:
-        """Return the name to send: the full name or, if that is too long, the requested one.
+        """Return the entry's full name or, if that is too long to send, the requested prefix.
 
         A generated name can exceed the key limit. The servers then generate it from the prefix.
         """
@@ -297,7 +303,9 @@ class _Member(Request):
 
 
 class _Rejoin(Call[Any]):
-    """One attempt to join again. No caller could handle an error, so all errors are retried."""
+    """One attempt to rejoin after a lost session. Errors are retried, as no caller could
+    get them.
+    """
 
     __slots__ = ("_member", "_retry")
 

@@ -40,24 +40,28 @@ class LeaseFollower:
         self._lease = lease
 
     def start(self) -> None:
-        """Start following the lease. This takes effect before any command that is issued later."""
+        """Subscribe to the lease's events, unless the lease has ended.
+
+        Commands are applied in order, so the subscription precedes any command that is issued
+        later.
+        """
         if self._lease.ending is None:
             self._lease.add(self)
             self._lease.ask_in_background()
 
     def stop(self) -> None:
-        """Stop following the lease. Idempotent."""
+        """Stop tracking the lease's events and renewals. Idempotent."""
         self._lease.discard(self)
 
     def on_lapse(self) -> None:
-        """Keep following after the local deadline: another process may have renewed the lease."""
+        """Ignore the lease's local deadline, because another process may have renewed the lease."""
 
     def on_lease_ended(self, ending: Ending) -> None:
-        """Stop following, because an ended lease has no more events."""
+        """Stop tracking the lease, which has ended and has no more events."""
         self.stop()
 
     def on_revoking(self) -> None:
-        """Keep following until the cluster confirms the revocation."""
+        """Keep receiving the lease's events until the cluster confirms its revocation."""
 
 
 class LeasedEntry(Generic[V]):
@@ -77,7 +81,7 @@ class LeasedEntry(Generic[V]):
         return self._has_joined and self.lease.remaining() > 0
 
     async def join(self, data: Encoded, left: Deadline) -> None:
-        """Create the entry, or replace the value of the one that the lease has."""
+        """Create the entry, or replace its value if the lease already owns it."""
         resource, scope = self._resource, self.lease.scope()
         resource.client.check_alone(f"joining {resource.type_name} {resource.name!r}")
 
@@ -90,7 +94,10 @@ class LeasedEntry(Generic[V]):
         self._has_joined = True
 
     async def update(self, change: Callable[[V], V], left: Deadline) -> None:
-        """Change the stored value, which another process may have written. Creates nothing."""
+        """Replace the stored value with `change(value)`, and retry if another process writes first.
+
+        Raise NotHeld if the lease has no such entry, or LeaseLost if the lease has ended.
+        """
         resource, name = self._resource, self._name
         refused_version = 0
         while True:

@@ -67,8 +67,9 @@ class Barrier(Waiting, Watchable):
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting task is one party.
 
-    A crashed party counts until its session expires. A round can complete in that interval, even
-    with the party's own restarted process, and then no live party has its position.
+    A crashed party counts until its session expires. A round can complete in that interval, and may
+    count both the crashed process and its replacement. No live party then has the crashed party's
+    arrival position.
 
     A barrier allows 10,000 waiters.
     """

@@ -51,7 +51,8 @@ class BarrierMachine(WaitingMachine):
     def wait(self, context: Context, request: Request) -> tuple[int, int] | None:
         """Add the caller as a waiter or, if it is the last party, release the whole round.
 
-        The last party gets (position, revision) as its result. The others get a `done` event.
+        The last party gets (position, revision) as its result. The others get a `done` event. Raise
+        BarrierBroken if the barrier is broken.
         """
         if self._is_broken:
             raise BarrierBroken("the barrier was aborted: `reset` mends it")

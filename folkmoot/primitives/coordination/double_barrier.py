@@ -163,7 +163,9 @@ class DoubleBarrier(Waiting, Watchable):
         _PARTIES.setdefault(self._resource, []).append(party)
 
     def _party(self) -> _Party | None:
-        """Remove and return the caller's party or, failing that, a current one of this session.
+        """Remove and return the record of the party that the calling task or thread entered as.
+
+        If there is none, use another party of this session that did not leave in an earlier round.
 
         Return None if the client knows of neither. Raise NotHeld if the party entered in a session
         that has been lost, because the party then already counts as having left.

@@ -8,6 +8,7 @@ A party is identified by its session and the request number of its `enter` comma
     commands   enter(request) -> nil; a `done` event follows when the party is admitted
                leave(request, party) -> [0, revision], or nil if others are still inside
                abandon(request) -> whether the party was waiting or inside
+               inherited: withdraw(request), see `base/waiting_machine.py`
     queries    describe()
     events     changed [number waiting to enter, number inside]    to watchers
                done [request, party]    completes `enter`

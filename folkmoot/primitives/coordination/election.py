@@ -8,9 +8,10 @@ Guarantees:
 * Candidates are elected by priority, and then in order of arrival, unless one is promoted. A new
   candidate with a higher priority overtakes waiting candidates, but never displaces the leader.
 * The queue is replicated, so it survives a failover. A candidate leaves it on cancellation, on its
-  timeout (in log time), or when its session ends.
-* A term ends by resignation, by eviction, or with its session. The same log entry elects the first
-  waiting candidate. If an ended session had thousands of resources open, a later entry may do so.
+  timeout (in log time), or when its session or lease ends.
+* A term ends by resignation, by eviction, or with its session or lease. The same log entry elects
+  the first waiting candidate. If an ended session had thousands of resources open, a later entry
+  may do so.
 * If the session is about to expire, code under `lead()` or `run()` is cancelled before the cluster
   can elect a candidate of another session. `lead()` then raises `LeadershipLost`.
 * `Election.resign()` and `transfer_to()` also cancel the leader's code first, and the successor is
@@ -76,7 +77,7 @@ V = TypeVar("V")
 R = TypeVar("R")
 
 _RELEASE_S = 2.0
-"""How long `resign` waits for the release of a term that guards no block."""
+"""The most seconds that `resign` waits for the release of a leadership held outside a block."""
 
 
 @lazy_attrs.frozen
@@ -105,7 +106,7 @@ class Candidate(Generic[V]):
     value: V | None
     priority: int
     since: float
-    """Log time in seconds."""
+    """Log time at which the candidate joined the queue, in seconds."""
     session: int
     client: str
 
@@ -191,7 +192,7 @@ class Term(Grant, Generic[V]):
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The revision of the change.
@@ -240,7 +241,11 @@ class Campaign(Generic[V]):
 
     @property
     def is_leader(self) -> bool:
-        """Whether it leads. Does no I/O, and is as reliable as `term.check()`, in any thread."""
+        """Whether this candidate leads. Does no I/O, and is safe in any thread.
+
+        Like `term.check()`, it detects an expiry during a process pause. It raises `UsageError` if
+        the campaign has been neither started nor closed.
+        """
         if self._is_unused:
             raise UsageError(f"{self!r} is not started: use `async with`, or await start()")
         term = self._candidacy.term
@@ -251,7 +256,7 @@ class Campaign(Generic[V]):
         """The current term, or else the latest one, whose fenced writes are rejected.
 
         Raises:
-            NotHeld: It has never been elected.
+            NotHeld: The candidate has never been elected.
         """
         if (term := self._candidacy.term) is None:
             raise self._candidacy.never_elected()
@@ -269,7 +274,9 @@ class Campaign(Generic[V]):
             This campaign.
         """
         if not self._is_started:
-            self._needs_start = False  # even if the cluster is closed, which raises here
+            # Skip the "never started" warning, even if `start_task` raises because the cluster is
+            # closed.
+            self._needs_start = False
             self._nomination.resource.client.start_task(self._run)
             self._is_started = True
         return self
@@ -299,16 +306,18 @@ class Campaign(Generic[V]):
         return await self._election.leader(**options)
 
     async def resign(self) -> None:
-        """End the current term, if any, and rejoin the queue. Waits for the functions to return.
+        """End the current term, if any, and rejoin the queue.
 
-        A sole candidate is elected again.
+        Waits for `on_elected` and `on_lost` to return, unless it is called from one of them. A sole
+        candidate is elected again.
         """
         await self._candidacy.resign()
 
     async def close(self) -> None:
-        """Resign and leave the election. Waits for the functions to return. Idempotent.
+        """Resign and leave the election. Idempotent.
 
-        If the caller is cancelled, that still happens in the background.
+        Waits for `on_elected` and `on_lost` to return, unless it is called from one of them. If the
+        caller is cancelled, the campaign still closes in the background.
         """
         await self._candidacy.close()
 
@@ -370,7 +379,7 @@ class Election(Proxy, Watchable, Generic[V]):
     `describe()` before you retry.
 
     An election allows 10,000 waiting candidates and 4 MB of candidate data, counting 400 bytes plus
-    the value for each. `describe()` lists the first 1,000.
+    the value for each. `describe()` lists the first 1,000, or fewer if their values exceed 256 KiB.
     """
 
     _words = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
@@ -404,9 +413,10 @@ class Election(Proxy, Watchable, Generic[V]):
         Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
         is lost, the block is cancelled.
 
-        `LeadershipLost.cause` is `"expired"`, `"evicted"`, `"transferred"`, `"resigned"`,
-        `"handed over"`, `"deleted"` or `"closed"`. A candidate that is still waiting gets
-        `ResourceDeleted` if the election is deleted, and `SessionClosed` if the client is closed.
+        `LeadershipLost.cause` gives the reason, such as `"expired"`, `"evicted"`, `"transferred"`,
+        `"resigned"`, `"handed over"`, `"deleted"` or `"closed"`, or `"revoked"` if the lease was
+        revoked. A candidate that is still waiting gets `ResourceDeleted` if the election is
+        deleted, and `SessionClosed` if the client is closed.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
@@ -450,7 +460,8 @@ class Election(Proxy, Watchable, Generic[V]):
             The leadership term.
 
         Raises:
-            ElectionTimeout: The timeout expired. The candidate is withdrawn.
+            ElectionTimeout: The timeout expired. The candidate is withdrawn, unless `keep_place` is
+                set.
             LeadershipLost: The candidate was evicted or resigned while waiting.
             UsageError: The call is inside a block that leads this election.
             Unavailable: `timeout` is 0 and no server responded.
@@ -528,8 +539,8 @@ class Election(Proxy, Watchable, Generic[V]):
         If `on_elected` returns, the candidate remains the leader. After an exception, it rejoins
         with a delay that doubles from 1 to 30 seconds. `sys.exit()` ends the campaign.
 
-        After a resignation, transfer or close, the successor is elected only when both functions
-        have returned.
+        After a resignation, transfer or close, the successor is elected only when `on_elected` and
+        `on_lost` have returned.
 
         With `lease=`, the leadership lasts as long as the lease. If the process crashes, or closes
         its cluster without closing the campaign, a new campaign with the same lease continues the
@@ -603,12 +614,13 @@ class Election(Proxy, Watchable, Generic[V]):
         """Withdraw this client's candidates, whether leading or waiting.
 
         Each affected task gets `LeadershipLost` with the cause `"resigned"`. The next leader is
-        elected once the old leader's block has exited, which can be after this call returns.
+        elected once the old leader's block has exited, which can be after this call returns. To end
+        a leadership that belongs to a lease, use `term.resign()` instead.
 
         Args:
             candidate: The candidate or its number. Omit it to withdraw all of this client's
                 candidates. `None` does the same, with a warning.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The number of candidates withdrawn.
@@ -635,7 +647,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The revision of the change.
@@ -655,7 +667,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `False` if the candidate is not waiting, otherwise `True`.
@@ -672,7 +684,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `False` if the candidate is not waiting, otherwise `True`.
@@ -685,11 +697,11 @@ class Election(Proxy, Watchable, Generic[V]):
         """Remove a leader or waiting candidate immediately.
 
         An evicted leader keeps running until it is notified, so it can overlap with its successor;
-        only fencing protects against that. Watchers receive `Vacant`.
+        only fencing protects against that. If a leader is evicted, watchers receive `Vacant`.
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the candidate existed.

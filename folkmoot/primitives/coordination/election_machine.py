@@ -7,7 +7,8 @@ Pure: no I/O, no clock, no randomness. `election.py` is the client side, and sta
     commands   campaign(request, value, priority, timeout_ms) -> [candidate, token or 0], or []
                withdraw(request)     resign(candidate or nil, orderly) -> count
                proclaim(token, value) -> revision
-               promote(candidate)    transfer(candidate)    evict(candidate)    (un)subscribe
+               promote(candidate)    transfer(candidate)    evict(candidate)
+               inherited: release, (un)subscribe and others (`base/grant_machine.py`)
     queries    leader()   describe()
     events     to a candidate's owner: see `base/grant_queue.py`
                to watchers: elected `Reign`    changed `Reign`    vacant [token, cause]
@@ -103,7 +104,8 @@ class ElectionMachine(HeldMachine):
 
         Return [candidate number, token] if it leads, [candidate number, 0] if it waits, or [] if it
         was not queued, as with a `timeout_ms` of 0. A lease's repeated request continues its
-        existing candidate, and a session that was handed the leadership adopts it.
+        existing candidate, and a request from a session that was handed the leadership receives
+        that leadership.
         """
         if context.folkmoot_attempt is not None and (
             claim := self._grants.repeat(context, request, timeout_ms)
@@ -225,8 +227,11 @@ class ElectionMachine(HeldMachine):
         self.tell(context, "vacant", [claims[0].token, _CAUSES.get(cause, cause)])
 
     def _ask_to_go(self, context: Context, holder: Claim, cause: str) -> None:
-        """Ask the leader to stop its work and release the leadership."""
-        if holder.until == INHERITED:  # handed over but not adopted, so there is no work to stop
+        """Ask the leader to stop its work and release the leadership.
+
+        If the leadership was handed over to a session that has not requested it, end it at once.
+        """
+        if holder.until == INHERITED:  # handed over but never requested: no work to stop
             self._end(context, holder)
         else:
             self._grants.revoke(context, holder, cause)

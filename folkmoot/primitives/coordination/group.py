@@ -55,7 +55,7 @@ class Membership(EphemeralEntry[V]):
     """A membership of a group, returned by `Group.join()`."""
 
     async def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys that `Group.assign()` gives this member, or none while it is unlisted.
+        """Return the keys that `Group.assign()` gives this member, or none if `is_listed` is false.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.
@@ -156,7 +156,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
             ConditionFailed: On entry, the name is still in use after `timeout`.
             OperationTimeout: The request could not be sent within a nonzero `timeout`, or within
                 a second if that is longer.
-            OutcomeUnknown: It was sent but not answered in that time. It is withdrawn.
+            OutcomeUnknown: The request was sent but not answered in that time. It is withdrawn,
+                except by `obtain()` with a lease.
         """
         values = self._map._values  # noqa: SLF001 - of the same kit
         return Membership(self._resource, values, name, value, timeout, lease=lease)
@@ -178,7 +179,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
         When a member joins or leaves, its share moves, along with some other keys to keep the
         balance.
 
-        With 64 keys per member, up to 1.5 shares move. With two keys per member, several can move.
+        A share is one member's set of keys. With 64 keys per member, such a change moves up to
+        about 1.5 shares. With two keys per member, it can move several shares.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.
@@ -281,7 +283,10 @@ class _Inbox:
 
 
 class _LeaseInbox(Watch[GroupMessage | Resync[None]]):
-    """The messages to a member of a lease, which go to the clients that follow that lease."""
+    """A watch of the messages to a member that a lease owns.
+
+    These messages are addressed to the lease, so the watch also subscribes to the lease's events.
+    """
 
     def __init__(
         self, resource: ResourceHandle, inbox: _Inbox, follower: LeaseFollower, buffer: int | None

@@ -60,7 +60,7 @@ class Registration(EphemeralEntry[Instance]):
 
         Args:
             is_healthy: Whether clients should use this instance.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         await self._update(lambda old: attrs.evolve(old, is_healthy=is_healthy), timeout)
 
@@ -71,7 +71,7 @@ class Registration(EphemeralEntry[Instance]):
 
         Args:
             metadata: The new metadata.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
 
@@ -120,7 +120,8 @@ class Registry(Mapped[Instance], Watchable):
             service: The service name.
             address: The address at which clients reach the instance.
             metadata: Additional data, such as a version or zone.
-            timeout: Seconds that entering waits for the response. `None` means no limit.
+            timeout: Seconds that entering waits for the response. `None` uses
+                `client.operation_timeout_s`.
             lease: Register for this lease instead of the session. The same lease, service and
                 address identify the same instance in any process.
 
@@ -204,9 +205,10 @@ class Registry(Mapped[Instance], Watchable):
         return found
 
     async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Choose a healthy instance by round robin, starting at a random one for each object.
+        """Choose a healthy instance by round robin. Each registry object starts at a random one.
 
-        On one registry object, this takes constant time while the service is unchanged.
+        Repeated calls on one registry object use a cache, and take constant time while the
+        service's instances are unchanged.
 
         Args:
             service: The service name.

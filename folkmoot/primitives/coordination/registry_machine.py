@@ -37,7 +37,8 @@ class RegistryMachine(GroupMachine):
     def fingerprint(self, context: QueryContext, service: str) -> tuple[int, int]:
         """Return a pair that identifies the current instances of a service.
 
-        A new version exceeds all earlier ones, so a change that keeps the count raises the sum.
+        The pair is the number of instances and the sum of their versions. A new version exceeds all
+        earlier ones, so a change that keeps the number raises the sum.
         """
         return self._fingerprints.get(service, (0, 0))
 

@@ -70,8 +70,9 @@ class Acquisition:
     async def obtain(self, send: Send) -> None:
         """Request the claim with `send(timeout_ms)` and wait for the grant, or withdraw it.
 
-        Raises the primitive's timeout, UsageError on re-entry, SessionEnded, ResourceDeleted, and
-        GrantLost after an eviction. With a timeout of 0, Unavailable means that no server answered.
+        Errors include the primitive's timeout error, UsageError inside a block that holds the same
+        lock, Deadlock, SessionEnded, ResourceDeleted, and GrantLost after an eviction. With a
+        timeout of 0, Unavailable means that no server answered.
         """
         client = self.claim.client
         if client.leaving is not None:
@@ -82,13 +83,18 @@ class Acquisition:
             await self.finish(send)
         except BaseException as error:
             self.give_up()
-            # Delay the error until any close or hand-over that is in progress has finished.
+            # Delay the error until any close or hand-over in progress has finished. Raised now, it
+            # could end the program before other holders have cleaned up.
             if isinstance(error, GrantLost | OperationTimeout):
                 await client.decided()
             raise
 
     def begin(self) -> None:
-        """Check for re-entry and register the claim. After any later failure, call `give_up`."""
+        """Register the claim with the client. After any later failure, call `give_up`.
+
+        Raise UsageError if the caller would wait for an exclusive grant inside its own block. A
+        timeout of 0 and `wait_any` are exempt, because they need not wait for that grant.
+        """
         claim = self.claim
         if claim.client.collector is not None:
             claim.client.check_alone(f"acquiring {claim.title}")
@@ -108,7 +114,8 @@ class Acquisition:
         """Wait for the command's response, and then for the grant.
 
         If the cluster drops the claim because this client was silent, repeat the request with
-        `resend`. Raise WaitDropped instead if the caller must restart several requests together.
+        `resend`. Raise WaitDropped instead if `resend` is None, or if the claim had won a
+        `wait_any` call, which must then restart as a whole.
         """
         claim = self.claim
         while True:
@@ -189,12 +196,13 @@ class Acquisition:
         claim = self.claim
         if claim.call is not None and not claim.call.done:
             claim.call.run_out()
-        elif not claim.token:  # a granted claim may still be waiting for others of the same call
+        # A granted claim waits only for other claims, which time out themselves.
+        elif not claim.token:
             claim.decided.set_exception(claim.timeout_error())
 
 
 def reentry_error(title: str) -> UsageError:
-    """Return the error for a request from inside the block that holds the same thing."""
+    """Return the error for a request from inside the block that holds the same resource."""
     return UsageError(
         f"{title} is not reentrant: this code already holds or awaits it, and would wait for "
         "itself. Leave the outer block first"
@@ -207,14 +215,17 @@ def _check_reentry(claim: Claim) -> None:
     for other in client.guarding.enclosing():
         if not isinstance(other, Claim) or other.resource is not claim.resource:
             continue
-        is_repeated = claim.scope is not None and other.key == claim.key  # by the same lease
+        # A lease that repeats its request gets the same grant, and does not wait for itself.
+        is_repeated = claim.scope is not None and other.key == claim.key
         if other.state in GRANTED and not is_repeated and not client.is_overdue():
             raise reentry_error(claim.title)
     for other in earlier:
         assert isinstance(other, Claim), f"{other!r} is not a claim"
         if other.scope is not None:
-            continue  # the grant of a lease is meant to be released elsewhere
-        if not other.token and not client.is_overdue():  # a signal handler interrupted the wait
+            continue  # another process may release a lease's grant, so waiting for it is valid
+        # This thread already waits for the resource, so the new request must come from a signal
+        # handler that interrupted that wait.
+        if not other.token and not client.is_overdue():
             raise reentry_error(claim.title)
         if not other.has_block and other.is_held:
             _warn_of_own_grant(claim, other)
@@ -222,7 +233,9 @@ def _check_reentry(claim: Claim) -> None:
 
 
 def _check_siblings(claim: Claim) -> None:
-    """Detect re-entry through the other client of a shared:// cluster, for a waiting claim.
+    """Check whether a waiting caller already holds the resource through a different session.
+
+    A shared:// cluster has two clients, each with a session: its main one, and one for mutexes.
 
     Raise UsageError inside a block that holds the same exclusive resource. Only warn if the caller
     holds it without a block, because another thread may release that grant.
@@ -261,8 +274,9 @@ def held_by_caller(resource: ResourceHandle) -> Claim | None:
     """Return the caller's oldest granted claim on the resource, or None.
 
     Look first for a grant that the calling task or thread acquired, or whose block encloses it.
-    Skip blocks that the same pool thread entered while serving a different request. Failing that,
-    look for a grant whose `acquire()` coroutine the caller created for another task to run.
+    Skip a block that the same thread entered but that does not enclose this call, as when a pool
+    thread serves several web requests. Failing that, look for a grant whose `acquire()` coroutine
+    the caller created for another task to run.
     """
     client, me = resource.client, caller()
     enclosing = client.enclosing_grants()
@@ -279,9 +293,10 @@ def held_by_caller(resource: ResourceHandle) -> Claim | None:
 
 
 async def until_granted(claims: Sequence[Claim]) -> None:
-    """Wait until all claims that a caller made together are granted.
+    """Wait until all claims that one call made together are granted.
 
-    If the caller holds other grants meanwhile, the cluster is told, and may report a Deadlock.
+    If there are several claims, or the caller is inside the block of another grant, report the wait
+    to the cluster, which may answer with a Deadlock. A wait within `wait_any` is not reported.
     """
     if CHOICE.get():  # `wait_any` can succeed through another request, so skip deadlock checks
         await claims[0].decided.wait()

@@ -52,7 +52,7 @@ def acquires(method: F) -> F:
         method(*args, **options).close()
         try:
             creator = running_task()
-        except UsageError:  # as in `asyncio.run_coroutine_threadsafe(lock.acquire(), loop)`
+        except UsageError:  # the calling thread runs no task, as with `run_coroutine_threadsafe`
             creator = None
         return run(creator, args, options)
 

@@ -2,7 +2,7 @@
 
 `Claim` applies the table in `core/session/claim_states.py`. Only the event loop changes its state.
 Other threads read `status`, which is replaced as a whole. `acquire.py` waits for the grant,
-`guarded_grant.py` is what users hold, and `grant_queue.py` is the replicated half.
+`guarded_grant.py` is what users hold, and `base/grant_queue.py` is the server side.
 """
 
 from __future__ import annotations
@@ -63,7 +63,9 @@ class ClaimKind:
     release: Callable[..., None] | None
     """The command that releases a grant. None means `withdraw`."""
     is_exclusive: bool = True
-    """Whether a holder that requested another grant would wait for itself."""
+    """Whether a holder that requested the same resource again could wait for itself, as with a
+    lock.
+    """
     outlives_its_client: bool = False
     """Whether a grant of this kind can be handed over to another client."""
     withdraws_on_close: bool = False
@@ -94,7 +96,8 @@ class Lifetime(Protocol):
     def has_expired(self, period: int, /) -> bool:
         """Return whether the local deadline of `period` has passed. Safe from any thread.
 
-        `period` is a session ID or, for a lease, the value of `LeaseState.lapses` for the claim.
+        `period` is a session ID or, for a lease, the value that `LeaseState.lapses` (its count of
+        missed deadlines) had when the claim was made.
         """
 
 
@@ -114,7 +117,9 @@ class Claim(Request):
     group: Sequence[Claim] = ()
     """While one call acquires several claims together, all of them, including this one."""
     confirmation: Confirmation | None = None
-    """Set after a provisional grant, until the client's confirmation of it has committed."""
+    """The client's pending confirmation of a grant that the cluster would take back from a silent
+    client. None if no confirmation is in progress.
+    """
     guards: tuple[Guard, ...] = ()
     """The records of the tasks and threads that rely on the grant."""
     creator: ref[Any] | None = None
@@ -125,7 +130,8 @@ class Claim(Request):
     """
     handle: ref[Any] | None = None
     """For a lease's claim, a weak reference to its grant object, if that object is the
-    application's only access to the claim. It shows when a duplicate claim can be discarded.
+    application's only access to the claim. Once that object is garbage-collected, this claim can be
+    discarded if another claim tracks the same grant.
     """
 
     def __init__(
@@ -158,7 +164,7 @@ class Claim(Request):
         self._lifetime: Lifetime = client
         self._period = 0
         """The ID of the session that received the grant or, for a lease, the value of
-        `LeaseState.lapses` when the claim was made.
+        `LeaseState.lapses` (its count of missed deadlines) when the claim was made.
         """
 
     # Safe from any thread
@@ -170,7 +176,10 @@ class Claim(Request):
 
     @property
     def ending(self) -> Ending | None:
-        """The recorded cause of the claim's loss. Unlike `loss()`, this ignores the clock."""
+        """The recorded cause of the claim's loss, or None.
+
+        Unlike `loss()`, this does not check whether the session's or lease's deadline has passed.
+        """
         return self.status[1]
 
     @property
@@ -180,7 +189,7 @@ class Claim(Request):
 
     @property
     def is_held(self) -> bool:
-        """Whether `check` would pass."""
+        """Whether the claim is granted, and has not been released, revoked or lost."""
         return self.loss() is None and self.status[0] is State.HELD
 
     @property
@@ -203,11 +212,14 @@ class Claim(Request):
 
     @property
     def opening_scope(self) -> LeaseScope | None:
-        """The `fence=` value for the command that requests the claim. None without a lease."""
+        """The `fence=` value that makes the acquiring command act for a lease. None for
+        a session.
+        """
         return None
 
     def loss(self) -> Ending | None:
-        """Return why the grant was lost, or None, and mark a loss as reported.
+        """Return why the grant was lost, or None. A returned loss counts as known to the
+        application.
 
         This reads the clock, so it detects an expiry that the event loop has not noticed yet.
         """
@@ -243,7 +255,7 @@ class Claim(Request):
         text = f"{self.title} was not granted in time, and the request was withdrawn{why}"
         return self.kind.timeout(text)
 
-    # In the event loop
+    # Called only in the event loop
 
     def open(self) -> None:
         """Register the claim with the client. The caller then sends it and sets `call`."""
@@ -265,7 +277,8 @@ class Claim(Request):
         state, effects = TRANSITIONS[before][happened]
         if cause is not None and (Effect.CORRECT if ending else Effect.STOP) in effects:
             ending = cause
-        # Set the state before the effects: other threads must see it before a release is sent.
+        # Set the state first: other threads must see that the grant is no longer held before a
+        # release lets the cluster give it to another client.
         self.status = state, ending
         for effect in effects:
             if effect is Effect.RELEASE:
@@ -304,7 +317,11 @@ class Claim(Request):
         self.apply(Input.REVOKE, cause)
 
     async def release(self, outcome: Outcome | None = None) -> None:
-        """Release the grant. Wait, shielded, for the response or the end of the session."""
+        """Release the grant if it is held, and wait for the response, shielded from cancellation.
+
+        Without a response, the wait ends with the session, or after the session timeout for a grant
+        that can outlast it.
+        """
         if self.client.collector is not None:
             self.client.check_alone(f"releasing {self.title} this way")
         if self.status[0] in GRANTED:
@@ -317,7 +334,10 @@ class Claim(Request):
         self.apply(Input.SETTLE)
 
     async def leave(self, outcome: Outcome | None = None) -> None:
-        """Detach the guards, and release the grant unless a hand-over keeps it. Idempotent."""
+        """Handle the exit of the grant's block: detach its guards and release it. Idempotent.
+
+        A grant that is being handed over to another client is not released.
+        """
         if self.status[1] is None and (ending := self.loss()) is not None:
             self.apply(Input.END_SESSION, ending)
         for guard in self.guards:
@@ -336,7 +356,7 @@ class Claim(Request):
             return self.kind.withdraw, (self.cursor, self.key) if self.cursor else (self.key,)
         return operation, (self.token, *args)
 
-    # Called by the request table
+    # Called by the client's table of open requests
 
     def undo(self) -> None:
         """Withdraw the claim, whether it still waits or was granted meanwhile."""
@@ -412,7 +432,8 @@ class Claim(Request):
     def on_closing(self) -> None:
         """End the claim as the client starts to close.
 
-        The cluster can grant to the next waiter before its response to the close arrives.
+        Ending it after the close would be too late: the cluster can grant the resource to the next
+        waiter before its response to the close arrives.
         """
         if self.kind.withdraws_on_close and self.state is not State.RELEASING:
             self.client.requests.cancel(self)
@@ -429,7 +450,8 @@ class Claim(Request):
                 await self.release_call.waiter.wait()
         except BadCommand as error:  # the release had invalid arguments, so the grant is still held
             self.apply(Input.GIVE_UP, Ending(error.code))
-        # If an event gives a more precise cause, it has arrived before this error.
+        # The cluster refused the release, so the grant had already ended. An event with a more
+        # precise cause, such as an eviction, would have arrived first, and that cause is kept.
         except CommandError as error:
             self.apply(Input.END, Ending(error.code))
         except (SessionEnded, OutcomeUnknown, Unavailable):

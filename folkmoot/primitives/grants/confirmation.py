@@ -1,8 +1,9 @@
 """Confirming a grant that the cluster may still take back.
 
-`core/state/sessions/provisional.py` is the replicated half. The claim stays WAITING until its
-confirmation has committed, so a timeout, a cancellation, a close or a hand-over treats it like any
-other waiter.
+`core/state/sessions/provisional.py` is the server side. It takes back a grant if the waiter goes
+silent without confirming, so that a paused or dead process does not become the holder. The claim
+stays WAITING until its confirmation has committed, so a timeout, a cancellation, a close or a
+hand-over treats it like any other waiter.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ class _Claim(Protocol):
 
 
 class Confirmation:
-    """Confirms the grants of one call, given as claims and tokens, and then calls `on_done`."""
+    """Tells the cluster that this client has received the grants of one acquiring call.
+
+    `grants` are (claim, token) pairs. `on_done` is called when all responses have arrived, unless a
+    grant or the session has ended meanwhile.
+    """
 
     def __init__(
         self, grants: Iterable[tuple[_Claim, int]], on_done: Callable[[Confirmation], None]
@@ -44,7 +49,11 @@ class Confirmation:
         self._missing = len([_Confirm(self, claim, token).issue() for claim, token in grants])
 
     def answered(self, error: FolkmootError | None) -> None:
-        """Count the response to one confirmation, and call `on_done` after the last."""
+        """Count the response to one confirmation, and call `on_done` after the last.
+
+        If the grant or the session has ended, the response is not counted, and `on_done` never
+        runs.
+        """
         if isinstance(error, Fenced | SessionEnded | OutcomeUnknown):
             return  # an event, or the end of the session, tells the waiter the exact cause
         self._missing -= 1

@@ -1,13 +1,14 @@
 """Tells the cluster what a waiting caller holds, so that it can detect deadlocks.
 
-A report names the claims of one session (`core/state/sessions/deadlock.py`). On shared://, a thread
-can hold in one session of its cluster and wait in the other. A private lock, the *link*, then joins
-two reports into one chain:
+A report names the claims of one session (`core/state/sessions/deadlock.py`). A shared:// cluster
+has a second session for mutexes, so a thread can hold a grant in one session and wait in the other.
+A temporary helper lock, the *link*, then joins two reports into one chain:
 
     the holding session reports     holds the thread's grants, waits for the link
     the waiting session reports     holds the link, waits for what the thread wants
 
-This needs no feature level. The link is removed like any unused lock.
+The link is an ordinary lock, so the servers need no special support, and remove it once it is
+unused.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from folkmoot.primitives.grants.claim import Claim
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 LINK_AFTER_S = 0.5
-"""How long a wait lasts before it is reported across both sessions of a shared:// cluster.
+"""Seconds before a wait is reported for deadlock detection across the two sessions of a shared://
+cluster, when the caller holds a grant in one session and waits in the other.
 
 That report needs a temporary lock and several commands, which short waits should not pay for.
 """
@@ -43,7 +45,7 @@ Places = list[list[int]]
 
 
 async def wait_reported(claims: Sequence[Claim]) -> None:
-    """Wait for claims that were made together. Raises Deadlock if they could never be granted."""
+    """Wait for the claims of one call. Raise Deadlock if the cluster finds a cycle of waits."""
     waiter, client = claims[0].decided, claims[0].client
     waits = [one for one in claims if not one.token]
     holds = [one for one in claims if one.token]
@@ -61,7 +63,10 @@ async def wait_reported(claims: Sequence[Claim]) -> None:
 
 
 def held_by_sibling(claim: Claim) -> list[Claim]:
-    """Return the claims whose blocks enclose the caller, from the cluster's other client."""
+    """Return the granted claims whose blocks enclose the caller, but that a sibling client holds.
+
+    A shared:// cluster has two sibling clients: its main one, and one for mutexes.
+    """
     client = claim.client
     around = (one for one in client.guarding.enclosing() if isinstance(one, Claim))
     foreign = (one for one in around if one.client is not client and one.state in GRANTED)
@@ -76,7 +81,11 @@ class _Reports(ExitStack):
         self._waiter = waiter
 
     def send(self, client: Any, waits: Places, holds: Places) -> None:
-        """Report a wait. This replaces an earlier report of the same claims."""
+        """Tell the cluster which claims one caller awaits and holds, for deadlock detection.
+
+        This replaces an earlier report of the same claims. Each list is cut to its last
+        `NAMED_MAX`.
+        """
         number = next(client.numbers)
         args = number, waits[-NAMED_MAX:], holds[-NAMED_MAX:]
         call = Undo(client.directory, Directory.blocked.__name__, args, None)
@@ -85,7 +94,10 @@ class _Reports(ExitStack):
         self.callback(client.directory.undo, Directory.unblocked, number)
 
     def link_later(self, waits: list[Claim], holds: list[Claim], elsewhere: list[Claim]) -> None:
-        """After `LINK_AFTER_S`, also report the caller's grants in the cluster's other session."""
+        """After `LINK_AFTER_S`, extend deadlock detection to the grants `elsewhere`.
+
+        The waiting caller holds those grants in the other session of its shared:// cluster.
+        """
         waiting, holding, scope = waits[0].client, elsewhere[0].client, anyio.CancelScope()
 
         async def link() -> None:
@@ -106,7 +118,11 @@ class _Reports(ExitStack):
         waiting.start_task(link)
 
     async def request(self, client: Any, name: str) -> list[int]:
-        """Request the lock that links two sessions. Return [resource ID, request number]."""
+        """Request a helper lock, and return [resource ID, request number].
+
+        One of the caller's two sessions holds this lock and the other awaits it, so that deadlock
+        detection sees their dependency.
+        """
         resource, number = client.resource(name, "lock"), next(client.numbers)
         call = resource.send("acquire", number, None)
         self.callback(resource.undo, HeldMachine.withdraw, number)
@@ -124,7 +140,9 @@ class _DetectionResult(Waiter[None]):
         self._task = task
 
     def set_exception(self, error: BaseException) -> None:
-        """Forward a Deadlock, with the internal link locks removed from its message."""
+        """Forward a Deadlock, without the internal helper locks in its message. Ignore other
+        errors.
+        """
         if isinstance(error, Deadlock):
             text, links = _LINK_IN_MESSAGE.subn("", str(error).removesuffix(f" ({error.hint})"))
             self._task.set_exception(Deadlock(text) if links else error)

@@ -1,7 +1,8 @@
 """Stops the code that runs under grants, and waits for it while the grants are still held.
 
-Close, exit and hand-over all call `drain`. They see holders only as guards, so a new form of
-holding needs no change here. They differ in a `Policy`, and in what they do with late holders:
+Close, exit and hand-over all call `drain`. It finds the tasks and threads that hold grants through
+`Claim.guards`, however they acquired them. The three differ in a `Policy`, and in what they do with
+late holders:
 
                               close             exit                     hand-over
     check() during cleanup    raises            passes                   raises
@@ -32,7 +33,9 @@ from folkmoot.primitives.grants.guard import HANDED_OVER, STARTED_UNDER, Guard, 
 from folkmoot.transport.backend import caller, is_running
 
 POLL_S = 0.01
-"""Holders are polled, because a thread enters a block or ends without telling the event loop."""
+"""Seconds between checks for holders that are still running. Polling is needed because a thread can
+enter a block or end without telling the event loop.
+"""
 LEAVE_WITHIN_S = 0.5
 """How long the program's exit waits for a thread that has not noticed the request to stop."""
 
@@ -47,8 +50,8 @@ class Policy:
     tell: Callable[[Claim, list[Guard]], None]
     """Tells a claim's holders to stop. Called at every poll, with the guards that are awaited."""
     grace_s: float | None = None
-    """If set, the normal waiting time. The full time limit then applies only while a guard's
-    `deserves_time` is true.
+    """If set, the seconds to wait for holders that are not cleaning up. The full time limit then
+    applies only while some holder is (see `Guard.deserves_time`).
     """
 
 
@@ -83,7 +86,11 @@ def _ask(_: Claim, awaited: list[Guard]) -> None:
 
 
 def _reserve(claim: Claim, awaited: list[Guard]) -> None:
-    """Prepare a grant for a hand-over: keep it for the successor or its lease, or else end it."""
+    """Prepare a grant for a hand-over to another client, and tell its holders to stop.
+
+    A transferable grant is kept for the successor, and a lease's grant stays with the lease. Any
+    other grant, such as a job, is given back once its holders have stopped.
+    """
     if claim.state not in GRANTED or claim.state is State.KEPT:
         return
     ending, is_leased = Ending(HANDED_OVER), claim.scope is not None
@@ -149,7 +156,8 @@ class Pause:
     before the drain is complete.
 
     Holders that the drain waits for must not be suspended, or the two would deadlock. If such a
-    holder acquires during its cleanup, a close allows it, and a hand-over raises ClosedError.
+    holder requests a grant during its cleanup, a close allows it, and a hand-over raises
+    ClosedError.
     """
 
     def __init__(self, clients: Sequence[Client], policy: Policy) -> None:
@@ -178,21 +186,25 @@ class Pause:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the pause is over, because the clients have either closed or resumed."""
+        """Whether the close or hand-over is over, so that callers are no longer suspended."""
         return self._ended.is_set()
 
     def end(self) -> None:
-        """Wake the suspended callers. Set an error on each claim in `withdrawn` first."""
+        """Wake the callers that were suspended during the close or hand-over.
+
+        Before calling this, set an error on each claim in `withdrawn`, to wake its waiter too.
+        """
         self._ended.set()
 
     def covers(self, request: Request) -> bool:
-        """Return whether the request was a grant when the pause began."""
+        """Return whether the request had been granted when the close or hand-over began."""
         return request in self._covered
 
     def stop_latecomer(self, request: Request) -> None:
-        """Tell a caller to stop if it enters the critical section of a grant from before the pause.
+        """Tell a thread to stop if it enters a critical section during a close or hand-over.
 
-        The drain may already have finished polling, and would then miss this caller.
+        `drain` may already have finished polling, and would then miss this thread. Grants acquired
+        since the close or hand-over began are exempt, and so is the caller that began it.
         """
         if isinstance(request, Claim):
             self._of_threads.add(request)
@@ -200,9 +212,11 @@ class Pause:
                 self._policy.tell(request, list(request.guards))
 
     async def wait_to_report(self) -> None:
-        """Delay a caller's error until the pause ends.
+        """Delay a caller's error, which could end the program, until the close or hand-over is
+        over.
 
-        Return at once if the caller began the pause, or is in a block that the drain may await.
+        Return at once if the caller began the close or hand-over, or is in a critical section that
+        `drain` may be waiting for.
         """
         is_enclosed = any(client.enclosing_grants() for client in self._clients)
         is_awaited = is_enclosed or any(one.is_inside for one in self._guards_of_caller())
@@ -210,10 +224,11 @@ class Pause:
             await self._ended.wait()
 
     async def wait_to_acquire(self) -> bool:
-        """Return True if the caller may acquire now, or else False once the pause has ended.
+        """Return True if the caller may acquire a grant during this close or hand-over. Otherwise
+        wait until that is over, and return False.
 
         Raise ClosedError if the caller may not acquire but is in a critical section, because the
-        drain would wait for it.
+        caller and `drain` would wait for each other.
         """
         if not self.has_ended:
             if caller() is self._initiator:
@@ -238,8 +253,8 @@ class Pause:
     def _guards_of_caller(self) -> list[Guard]:
         """Return the guards of the calling task or thread.
 
-        A task without guards that was started during the pause, as by `asyncio.gather` in cleanup
-        code, uses the guards of the blocks that started it.
+        A task without guards that was started during the close or hand-over, as by `asyncio.gather`
+        in cleanup code, uses the guards of the blocks that started it.
         """
         guards = self._guards_of(caller())
         if guards or anyio.get_current_task().coro in self._earlier_tasks:

@@ -64,7 +64,7 @@ class Guard:
     """The task or thread that runs the code."""
     is_thread = False
     has_epilogue = False
-    """Whether a function of the application has to run when the grant ends."""
+    """Whether an election campaign's `on_lost` callback has to run when the grant ends."""
     is_overdue = False
     """Whether a close has already timed out waiting for the guarded code."""
 
@@ -90,12 +90,16 @@ class Guard:
 
     @property
     def may_be_cleaning_up(self) -> bool:
-        """Whether a close lets the code acquire other grants."""
+        """Whether the guarded code may be running its cleanup, and so may still acquire other
+        grants while the client is closing.
+        """
         return self.is_aware or self.has_epilogue
 
     @property
     def deserves_time(self) -> bool:
-        """Whether a thread is cleaning up in its critical section, so that exit waits longer."""
+        """Whether a thread is cleaning up in its critical section. If so, an exiting program waits
+        longer for it.
+        """
         return self.is_aware and self.is_inside
 
     @property
@@ -104,7 +108,9 @@ class Guard:
         return False
 
     def delays_release(self, ending: Ending | None) -> bool:
-        """Whether a grant that was revoked for this reason stays held until the code leaves."""
+        """Whether a grant that was revoked for this reason stays held until the guarded code leaves
+        its critical section.
+        """
         is_orderly = ending is not None and ending.cause in ORDERLY
         return self.role is Role.BLOCK or (self.role is Role.MUTEX and is_orderly)
 
@@ -113,7 +119,10 @@ class Guard:
         self._notify()
 
     def stop(self) -> None:
-        """Tell the code that the grant is lost. In the event loop; never blocks or raises."""
+        """Tell the guarded code that its grant is lost.
+
+        This runs in the event loop, and never blocks or raises.
+        """
         self._notify()
 
     def on_final(self) -> None:
@@ -139,9 +148,10 @@ class TaskGuard(Guard):
 
     @property
     def may_be_cleaning_up(self) -> bool:
-        """True unless a thread runs the guarded code.
+        """Whether the task may acquire other grants while the client is closing.
 
-        A cancelled task can make calls only in a shielded scope, so these count as cleanup.
+        A cancelled task can make calls only in a shielded scope, so these count as cleanup. If a
+        thread runs the guarded code, this is false, and the thread's own guard decides.
         """
         return not any(guard.is_thread for guard in self._claim.guards)
 
@@ -151,8 +161,8 @@ class TaskGuard(Guard):
         client = self._claim.client
         subjects = client.guarding.setdefault(task, [])
         subjects += (self._claim,)
-        # During a close or hand-over, keep the inherited list. It identifies the block that this
-        # task is cleaning up for.
+        # A task that starts during a close or hand-over may be part of another block's cleanup.
+        # Keep the `STARTED_UNDER` value that it inherited, which identifies that block.
         if client.leaving is None:
             STARTED_UNDER.set(subjects)
 

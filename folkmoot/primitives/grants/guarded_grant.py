@@ -1,15 +1,16 @@
 """Grants as users hold them, and the blocks that they protect.
 
-`async with grant` runs its block in a cancel scope, which is cancelled when the grant ends. If the
-session is the cause, that happens at the client's local deadline, before the cluster can grant to
-another session. Code that does not await must call `check`, which reads the clock itself:
+`async with grant` runs its block in a cancel scope, which is cancelled when the grant is lost. If
+session expiry is the cause, that happens at the client's local deadline, before the cluster can
+grant to another session. Code that does not await must call `check`, which reads the clock itself:
 
     1. the process is paused, and its session expires
     2. it resumes, and the block runs before the client's loop does
     3. the block calls `check`, or ends: the deadline has passed, so both raise
 
-A block that ends releases the grant and waits for the answer, shielded, but not beyond the session.
-An undelivered release raises nothing, because the end of the session has the same effect.
+A block that ends releases the grant and waits for the response. That wait is shielded from
+cancellation, but ends with the session. An undelivered release raises nothing, because the end of
+the session has the same effect.
 """
 
 from __future__ import annotations
@@ -53,18 +54,21 @@ class Grant:
 
     `async with grant` cancels the block if the grant is lost, and releases it on exit.
 
-    `held` tells whether it is still valid. `check()` raises if it is lost, and detects a process
-    pause. Repeating `release()` is harmless, but it raises `NotHeld` if the grant was already lost.
+    `held` tells whether it is still valid. `check()` raises if it is lost, even if it expired while
+    the process was paused. Repeating `release()` is harmless, but it raises `NotHeld` if the grant
+    was already lost.
 
     Releasing a grant is shielded from cancellation. If the reply never arrives, no error is raised,
-    and the grant ends with the session at the latest.
+    and the grant ends with its session or lease at the latest.
     """
 
     def __init__(self, holding: Claim) -> None:
         self._claim = holding
         self._scope: BlockScope | None = None
         self._raised: ref[GrantLost] | None = None
-        """The error that reports the loss. A weak reference: its traceback refers to this grant."""
+        """The error that reports the grant's loss. The reference is weak to avoid a cycle, because
+        the error's traceback refers to this grant.
+        """
         if holding.scope is not None and holding.handle is None and not holding.guards:
             holding.handle = ref(self)
 
@@ -127,7 +131,8 @@ class Grant:
         """Release the grant to the next waiter. Idempotent.
 
         The release is sent even if the caller is cancelled. The call waits, shielded from
-        cancellation, until the cluster confirms it or the session ends.
+        cancellation, until the cluster confirms it or the session ends. For a lease, or a session
+        with the process lifetime, it waits for at most the session timeout.
 
         Raises:
             NotHeld: The grant was already lost. The message gives the cause.
@@ -149,8 +154,9 @@ class Grant:
             raise NotHeld(str(claim.error(ending)))
 
     def _outcome_of(self, error: BaseException | None) -> Outcome | None:
-        """Return a special way to release after the block exits with `error`. None is the
-        default.
+        """Return the command that ends the grant after its block exits with `error`.
+
+        None selects the ordinary release. Subclasses, such as a queue's jobs, override this.
         """
         return None
 
@@ -252,8 +258,8 @@ class Guarded(Generic[G]):
     """A single-use async context manager that acquires a grant and guards its block."""
 
     is_told = False
-    """Whether an error has already explained a misuse, so that no "never entered" warning is
-    due.
+    """Whether misuse of this object, such as a plain `with`, has already raised an error. If so,
+    the "never entered" warning is skipped.
     """
 
     def __init__(self, obtain: Callable[[], Awaitable[G]], title: str) -> None:
@@ -303,7 +309,7 @@ class Guarded(Generic[G]):
 
 
 class WrongFunction(UsageError):
-    """The function passed to `run` is not async. Unlike a job's error, this would always recur."""
+    """The function passed to `run()` or `worker()` is not async, so retrying it cannot help."""
 
     __module__ = "folkmoot.primitives.base.guarded_grant"  # so that 0.5.0 loads its pickles
 
@@ -319,7 +325,8 @@ async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
     try:
         return await answer
     except BaseException as error:
-        # If a stray cancellation propagated, one job could silently end every worker in turn.
+        # The function raised CancelledError although its task was not cancelled. Propagating it
+        # would silently end this worker, and then each worker that received the same job.
         if is_stray_cancellation(error):
             raise RuntimeError(
                 f"{function!r} raised CancelledError, and its task was not cancelled: catch it "

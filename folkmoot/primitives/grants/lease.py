@@ -1,7 +1,7 @@
 """Leases as applications use them: owners of grants and keys that outlive a connection.
 
 `lease_state.py` keeps the deadline, `lease_claim.py` acquires for a lease, and
-`core/state/leases/table.py` is the replicated half.
+`core/state/leases/table.py` is the server side.
 """
 
 from __future__ import annotations
@@ -47,16 +47,18 @@ class LeaseInfo:
     """A lease, as listed by `Cluster.leases()`. It does not include the secret ID."""
 
     number: int
-    """The public number, for `Cluster.revoke_lease()`. Holder lists show it as a session."""
+    """The public number, for `Cluster.revoke_lease()`. In lists of holders, it takes the place of a
+    session ID.
+    """
     label: str
     ttl: float
-    """Seconds that a renewal grants."""
+    """Seconds for which the lease lasts after a renewal, by default."""
     remaining: float
-    """Seconds until it expires. This can be up to a second too high."""
+    """Seconds until the lease expires. This can be up to a second too high."""
     name: str
-    """Its name in lists of holders and waiters."""
+    """The lease's name in lists of holders and waiters."""
     identity: str
-    """The identity that created it, or an empty string without TLS."""
+    """The identity that created the lease, or an empty string without TLS."""
 
 
 LeaseInfo.__module__ = "folkmoot"  # so that 0.5.0, which lacks this package, loads its pickles
@@ -86,8 +88,9 @@ class Lease:
     has passed; acquire again to get the grants back. A single-server directory also counts the time
     for which it was closed, unless the host has rebooted.
 
-    From feature level 5, a lease's wait leaves the queue once all its callers have been stopped or
-    dead for their session timeout. A caller that resumes joins the end of the queue.
+    From feature level 5, a lease's wait without `keep_place` leaves the queue once all its callers
+    have been stopped or dead for their session timeout. A caller that resumes joins the end of the
+    queue.
 
     A cluster allows 250,000 leases, in addition to its sessions. Up to 1,000 clients can hold or
     await grants of one lease.
@@ -110,21 +113,21 @@ class Lease:
 
     @property
     def ttl(self) -> float:
-        """Seconds that `renew()` grants by default."""
+        """Seconds for which the lease lasts after `renew()`, by default."""
         return self._state.ttl_s
 
     @property
     def label(self) -> str:
-        """The label that it was created with."""
+        """The label that the lease was created with."""
         return self._state.label
 
     @property
     def remaining(self) -> float:
-        """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
+        """Seconds for which the lease cannot expire, as far as this client knows. Does no I/O."""
         return self._state.remaining()
 
     def check(self) -> None:
-        """Verify that time remains. Does no I/O and is safe in any thread.
+        """Verify that the lease has time left. Does no I/O and is safe in any thread.
 
         Raises:
             LeaseLost: The lease has ended, or this client's deadline for it has passed.
@@ -137,7 +140,7 @@ class Lease:
 
         Args:
             ttl: Seconds from now, for this renewal only. The default is the lease's TTL.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             LeaseLost: The lease has expired or was revoked.
@@ -151,7 +154,7 @@ class Lease:
         Code that still runs under one of its grants is not waited for.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         with suppress(LeaseLost):
             await self._state.revoke(self._deadline(timeout))
@@ -190,7 +193,10 @@ class Lease:
         return Guarded(obtain, repr(self))
 
     def _watch(self, on_lost: Callable[[], None]) -> Claim:
-        """Return a claim that is lost with the lease, and does not renew it."""
+        """Call `on_lost` when the lease ends or its local deadline passes, without renewing it.
+
+        Return the local claim that tracks the lease for this purpose.
+        """
         claim = _Keeper(self._state, renews=False)
         Guard(claim, on_lost)
         if claim.ending is not None:
@@ -261,7 +267,10 @@ class _Keeper(LeaseClaim):
         return LeaseLost(text, cause=ending.cause, index=ending.index)
 
     def on_revoking(self) -> None:
-        """Let the rest of the block run unguarded, as after `grant.release()`."""
+        """Stop tracking the lease, which this client is about to revoke.
+
+        As after `grant.release()`, the rest of the `async with` block runs without being cancelled.
+        """
         self.apply(Input.DETACH)
 
     def on_new_session(self) -> None:
@@ -274,7 +283,9 @@ class _Keeper(LeaseClaim):
         if self.ending is None:
             self.lease.stop_claims()
             super()._send_release(outcome)
-        else:  # another process may still use the lease; if none does, it will expire
+        # The block has lost the lease. Do not revoke it, because another process may still use it.
+        # If none does, it will expire.
+        else:
             self.release_call = None
 
     async def _settle(self) -> None:
@@ -313,7 +324,7 @@ async def create_lease(
 
 
 async def find_lease(client: Client, lease_id: str, timeout: Duration | None) -> Lease:
-    """Continue with an existing lease. See `Cluster.find_lease()`."""
+    """Look up an existing lease by its secret ID. See `Cluster.find_lease()`."""
     lease = Lease(client, lease_id)
     left = lease._deadline(timeout)  # noqa: SLF001 - of this module
     await require_leases(client, left)
@@ -322,7 +333,10 @@ async def find_lease(client: Client, lease_id: str, timeout: Duration | None) ->
 
 
 async def require_leases(client: Client, left: Deadline) -> None:
-    """Raise BadCommand if the servers predate leases: they would disconnect on a lease scope."""
+    """Raise BadCommand if the servers predate leases.
+
+    Such a server would close the connection if it received a command that acts for a lease.
+    """
     if not client.core.knows_leases:
         await client.wait_ready(left.seconds())
     if not client.core.knows_leases:
@@ -409,7 +423,8 @@ async def wait_until_renewed(client: Client, lease: Lease) -> None:
     """Wait until a lease whose local deadline passed is renewed. Raise LeaseLost if it ends.
 
     In the cluster, the lease outlasts the client's deadline by the drift margin. Without this wait,
-    a candidate whose lease is about to expire would be elected again for that moment.
+    an election candidate would regain the leadership during that margin, only to lose it again at
+    once.
     """
     state, margin = state_of(lease, client), client.config.drift_margin
     while True:

@@ -3,8 +3,9 @@
 Such a claim follows the same state table as any other (`claim.py`), but the session does not own
 it. The session only carries its commands and events.
 
-- The request number of an exclusive or keyed claim is derived from the lease, so any process can
-  repeat the request. After a lost session, a waiter simply sends its request again.
+- The request number of an exclusive claim, or of one with a `request_key`, is derived from the
+  lease, so any process can repeat the request. After a lost session, a waiter simply sends its
+  request again.
 - The end of a session releases nothing, so an interrupted release is repeated in the next session.
 - Several calls may share one claim. Each call has a random ID, its *attempt*, which it sends when
   it requests or withdraws. The machine ignores the withdrawal of a grant that a different call has
@@ -61,13 +62,15 @@ class LeaseRequest:
     number: int
     attempt: int
     is_repeatable: bool
-    """Whether another call can make the same request."""
+    """Whether the request number is derived from the lease, so that other calls, from any process,
+    can continue the same claim.
+    """
     keeps_place: bool = False
     """Whether the claim stays in the queue when the call ends without a grant."""
 
     @classmethod
     def new(cls, lease: LeaseState, key: str | None, *, keeps_place: bool = False) -> LeaseRequest:
-        """Return the request with this key, or a unique one."""
+        """Create a request whose number is derived from the lease and `key`, or random for None."""
         random = lease.client.random
         number = random.getrandbits(_REQUEST_BITS)
         if key is not None:
@@ -75,14 +78,14 @@ class LeaseRequest:
             number = int.from_bytes(digest[:8]) >> (64 - _REQUEST_BITS)
         attempt = 1 + random.getrandbits(_REQUEST_BITS)
         # Promise to confirm the grant, so that the cluster drops the wait if the caller dies. A
-        # wait with `keep_place` is meant to outlast its caller.
+        # wait with `keep_place` makes no such promise, because it is meant to outlast its caller.
         if not keeps_place:
             attempt |= PROMISING_ATTEMPT
         return cls(lease, 1 << _REQUEST_BITS | number, attempt, key is not None, keeps_place)
 
 
 class LeaseClaim(Claim):
-    """A claim of a lease in this client."""
+    """This client's record of a request for a grant that a lease owns, instead of the session."""
 
     reopens = True
     renews = False
@@ -96,7 +99,8 @@ class LeaseClaim(Claim):
         self.lease = self._lifetime = request.lease
         self._period = self.lease.lapses
         self.scope: LeaseScope = self.lease.scope()
-        # Never report a loss as unnoticed: the acquirer may have left the grant to another process.
+        # Normally, a task that loses a grant without noticing gets an error on its next write.
+        # Disable that, because the task may have left this grant to another process.
         self.is_loss_reported = True
         self._is_released = False
 
@@ -160,7 +164,9 @@ class LeaseClaim(Claim):
         super().withdraw_wait()
 
     def withdraw_attempt(self) -> None:
-        """Take back this call's request, but not a grant that another call has requested too."""
+        """Withdraw this call's request. If it was granted, and another call for the same lease has
+        requested it too, the cluster keeps the grant.
+        """
         scope = self.opening_scope if self.request.is_repeatable else self.scope
         self._send(*self.release_command(UNUSED), scope)
 
@@ -187,7 +193,7 @@ class LeaseClaim(Claim):
         if self.state is not State.RELEASING:
             self.on_lease_ended(Ending(REVOKED))
 
-    # Called by the request table
+    # Called by the client's table of open requests
 
     def undo(self) -> None:
         """Release a revoked grant. Abandoned waits are withdrawn by `across_sessions` instead."""
@@ -208,7 +214,7 @@ class LeaseClaim(Claim):
             self.on_end(Ending(EXPIRED, 0, "its request is repeated in the next session"))
 
     def on_new_session(self) -> None:
-        """Learn whether the grant was taken away while there was no session."""
+        """If the claim is granted, ask whether the grant ended while the client had no session."""
         if self.state in GRANTED:
             _Check(self).issue()
 
@@ -220,7 +226,9 @@ class LeaseClaim(Claim):
 
     def _send_release(self, outcome: Outcome | None = None) -> None:
         if self.ending is not None and self.ending.cause == EXPIRED:
-            self.withdraw_attempt()  # another process may have continued with the grant
+            # The lease may have expired only locally. Withdraw just this call's request, so that
+            # the grant survives if another process has requested it too.
+            self.withdraw_attempt()
             return
         operation, args = self.release_command(outcome)
         # A withdrawal identifies only the request number, which another process may have reused for
@@ -249,7 +257,7 @@ class LeaseClaim(Claim):
 
 
 class _Release(Undo):
-    """A release or withdrawal that is repeated in each new session, for at least one TTL."""
+    """A release or withdrawal that is resent if its session is lost, for at least one lease TTL."""
 
     __slots__ = ("_claim", "_command", "_may_be_applied", "_unanswered", "_until")
 
@@ -301,8 +309,9 @@ class _Release(Undo):
 class _Check(Undo):
     """Checks that a lease's grant is still held, and subscribes the new session to its events.
 
-    The command is a withdrawal, fenced by the grant, with an attempt ID that no call has used. The
-    machine therefore keeps the grant, and the fence makes the command fail if the grant has ended.
+    The command is a withdrawal, fenced by the grant, with a call ID (`attempt`) that no call has
+    used. The machine lets only the call that requested a grant withdraw it, so the grant stays. The
+    fence makes the command fail if the grant has ended.
     """
 
     __slots__ = ("_claim",)
@@ -370,7 +379,10 @@ async def obtain_for_lease(
     part: int = 1,
     grace_s: float = GRACE_S,
 ) -> LeaseClaim:
-    """Request a claim with `send(claim, timeout_ms)` and wait for it, through lost sessions."""
+    """Request a lease's claim with `send(claim, timeout_ms)`, and wait for the grant.
+
+    If the session is lost meanwhile, repeat the request in the next session.
+    """
 
     async def attempt(wait_s: float | None, sent: list[LeaseClaim]) -> LeaseClaim:
         claim = LeaseClaim(resource, kind, request, part)
@@ -424,9 +436,10 @@ async def across_sessions(
 
 
 def retract(claim: Claim) -> None:
-    """Abandon a lease's repeatable grant that never reached its caller. Ignore other claims.
+    """Withdraw a lease's grant that never reached its caller, if other calls can share the grant.
 
-    Unlike a release, this keeps the grant if another call has also requested it.
+    Unlike a release, this keeps the grant if another call has also requested it. Only exclusive
+    grants and those with a `request_key` can be shared. For other claims, do nothing.
     """
     if isinstance(claim, LeaseClaim) and claim.request.is_repeatable and claim.state is State.HELD:
         claim.apply(Input.GIVE_UP)
@@ -442,5 +455,6 @@ def _possibly_applied(sent: list[LeaseClaim]) -> list[LeaseClaim]:
 def _give_up(claim: LeaseClaim) -> None:
     if claim.request.keeps_place or claim.lease.ending is not None:
         return
-    if claim.ending is None or claim.ending.cause == EXPIRED:  # otherwise the cluster removed it
+    # With any other cause, the claim has already been removed or withdrawn.
+    if claim.ending is None or claim.ending.cause == EXPIRED:
         claim.withdraw_attempt()

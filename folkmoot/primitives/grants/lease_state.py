@@ -27,7 +27,9 @@ Client = SessionDriver[ResourceHandle]
 
 REVOKED = "revoked"
 RETRY_MAX_S = 1.0
-"""The longest pause after a renewal that failed."""
+"""The longest pause, in seconds, before retrying a lease's background renewal or inspection after a
+temporary error, or between checks for a renewal by another process.
+"""
 _EARLY_S = 0.001
 """A timer that fires this early counts as due, so that rounding cannot cause a busy loop."""
 
@@ -40,7 +42,7 @@ class Dependent(Protocol):
         """Whether this dependent needs the lease to be renewed in the background."""
 
     def on_lapse(self) -> None:
-        """Handle the passing of the client's deadline."""
+        """Handle the lease's local expiry. The lease may still be alive in the cluster."""
 
     def on_lease_ended(self, ending: Ending) -> None:
         """Handle the end of the lease in the cluster."""
@@ -52,7 +54,8 @@ class Dependent(Protocol):
 class LeaseState(Request):
     """One client's view of a lease. Only the event loop modifies it.
 
-    - The lease is in the client's request table, and has a timer, exactly while it has claims.
+    - The lease is in the client's request table exactly while it has claims. It has a timer only
+      while it has claims.
     - `deadline` never decreases until the lease has ended, or this client revokes it.
     """
 
@@ -89,7 +92,7 @@ class LeaseState(Request):
     # Safe from any thread
 
     def remaining(self) -> float:
-        """Return the seconds until the deadline, or 0."""
+        """Return the seconds until the lease may expire by this client's clock, or 0."""
         return max(0.0, self.deadline - self.client.now()) if self.deadline > -math.inf else 0.0
 
     def has_expired(self, lapses: int) -> bool:
@@ -115,7 +118,7 @@ class LeaseState(Request):
         resource_id, token = (None, None) if fence is None else fence_pair(fence)
         return LeaseScope(resource_id, token, self.number, self._secret, attempt)
 
-    # In the event loop
+    # Called only in the event loop
 
     async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
         """Send an idempotent lease command, and retry temporary failures until `left` expires."""
@@ -178,7 +181,7 @@ class LeaseState(Request):
                 claim.on_lease_ended(ending)
 
     def notice_lapse(self) -> None:
-        """Tell the claims if the deadline has passed."""
+        """If the lease's local deadline has passed, tell its claims that they are lost."""
         if self.ending is None and self.has_expired(self.lapses):
             self.lapses += 1
             for claim in list(self._claims):
@@ -233,13 +236,18 @@ class LeaseState(Request):
             self.client.expire_after(self._timer, min(remaining_s, max(due_s, pause_s)))
 
     def ask_in_background(self) -> None:
-        """Renew or inspect the lease now, and receive its events from then on."""
+        """Renew the lease if a claim needs that, or else ask for its remaining time, without
+        waiting.
+
+        While the lease has claims, this also subscribes the session to its events. Do nothing if
+        such a request is already in flight, or the client is not running.
+        """
         if not self._is_asking and self.client.is_running:
             self._is_asking = True
             args = (Directory.renew_lease, None) if self._is_renewed else (Directory.inspect_lease,)
             self.client.issue_urgent(_Background(self, *args))
 
-    # Called by the request table
+    # Called by the client's table of open requests
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
         """Handle the end of the lease."""
@@ -256,7 +264,7 @@ class LeaseState(Request):
 
     @property
     def attempt(self) -> int:
-        """The attempt ID for commands about the lease itself: 1 while it has claims, otherwise 0.
+        """The `LeaseScope.attempt` of commands on the lease itself: 1 if it has claims, or else 0.
 
         A nonzero value subscribes the session to the lease's events.
         """
@@ -300,7 +308,10 @@ class _LeaseCall(Call[Any]):
 
 
 class _Background(_LeaseCall):
-    """A renewal or inspection that no caller awaits. Overload does not shed it."""
+    """A lease renewal or inspection that no caller awaits.
+
+    It is resent if an overloaded server refuses it.
+    """
 
     __slots__ = ()
     keeps_place = True

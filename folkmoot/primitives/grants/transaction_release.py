@@ -50,7 +50,9 @@ class TransactionRelease(Call[Any]):
             raise
 
     def finished(self) -> None:
-        """Update the claim before any task runs."""
+        """Record in the claim whether the transaction committed, before any waiting
+        task resumes.
+        """
         if self.error is None:
             self._committed()
         else:
@@ -62,12 +64,13 @@ class TransactionRelease(Call[Any]):
 
 
 class _SiblingRelease(TransactionRelease):
-    """Releases, with a transaction, a mutex that the other session of a shared:// cluster holds.
+    """Releases a mutex after a transaction commits, if the two belong to different sessions.
 
-    Only that session can send the release, so the release cannot be part of the transaction.
+    A shared:// cluster holds its mutexes in a second session. Only that session can send the
+    release, so the release cannot be part of the transaction.
 
-    The transaction requires the grant, and the release follows the commit. The next holder
-    therefore sees all of the transaction's writes.
+    The transaction commits only if the grant is still held, and the release follows the commit. The
+    next holder therefore sees all of the transaction's writes.
     """
 
     __slots__ = ()

@@ -10,5 +10,5 @@ Wait queues are replicated, so a waiter keeps its position through a failover.
 
 Read `lock.py` and `lock_machine.py` first.
 
-Within `primitives`, it may import `maps`, `base`, `watching` and `values`.
+Within `primitives`, this package may import `maps`, `base`, `grants`, `watching` and `values`.
 """

@@ -10,15 +10,20 @@ from typing import Any
 
 
 class PermitQueue:
-    """Requests for permits, and the sessions that have yet to confirm a grant."""
+    """A rate limiter's waiting requests, in order of arrival.
+
+    It also tracks the sessions that have not confirmed receiving permits, and so may be dead.
+    """
 
     def __init__(self) -> None:
         self._counts: OrderedDict[tuple[int, int], int] = OrderedDict()
         self._requests: dict[int, set[int]] = {}
         self.permits = 0
-        """The total that all waiters have requested."""
+        """The total number of permits that the waiters have requested."""
         self.unconfirmed: dict[int, int] = {}
-        """For a session that has waiters, the log time of its oldest unconfirmed grant."""
+        """For each session that has waiters, the log time in ms of the oldest grant of permits
+        whose receipt its client has not confirmed.
+        """
         self.promised_until = 0
         """The latest log time at which a waiter times out, among all waiters that were accepted
         since the queue was last empty.

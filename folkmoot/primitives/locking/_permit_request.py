@@ -20,7 +20,7 @@ from folkmoot.primitives.locking.rate_limiter_machine import ABSENT, GRANTED, Ra
 
 
 class Reservation(NamedTuple):
-    """Permits that belong to this client."""
+    """Permits that the rate limiter has issued to this client, usable after `wait_ms`."""
 
     wait_ms: int
     place: int
@@ -54,7 +54,11 @@ class _Withdrawal(Undo):
 
 
 class PermitRequest(Request):
-    """Sends `enqueue` or `acquire`, and stays in the request table while a grant can arrive."""
+    """One request for a rate limiter's permits.
+
+    With `queues`, it sends `enqueue`, and stays registered for events while a grant can arrive.
+    Otherwise it sends `acquire`, whose response is final.
+    """
 
     resource: ResourceHandle
     call: _PermitCall
@@ -121,7 +125,10 @@ class PermitRequest(Request):
         return self.resource.client.core.pipeline.withdraw(self.call) or not self.call.sequence
 
     def undo(self) -> Undo:
-        """Send `withdraw`, which also confirms the session's grants and returns the log time."""
+        """Send `withdraw`, which removes the request if it is queued and returns the log time.
+
+        The command also shows that this session is alive, so the limiter keeps serving its waiters.
+        """
         call = _Withdrawal(self.resource, RateLimiterMachine.withdraw.__name__, (self.key,), None)
         call.request = self
         return call.issue()

@@ -5,9 +5,9 @@ Guarantees:
 * At any log index, the lock has at most one holder. Each grant has a higher token than the last.
 * Waiters are served in order of arrival. The queue is replicated, so it survives a failover. A
   waiter leaves it on cancellation, on its timeout (in log time), or when its session ends.
-* A grant ends when it is released, when an operator breaks the lock, or when its session ends. The
-  same log entry grants the lock to the next waiter. After the end of a session, that can take
-  longer if a lock delay is set or the session had thousands of locks.
+* A grant ends when it is released, when an operator breaks the lock, or when its session or lease
+  ends. The same log entry grants the lock to the next waiter. After the end of a session or lease,
+  that can take longer if a lock delay is set or the session had thousands of locks.
 * If the session is about to expire, the body of `async with` is cancelled before the cluster can
   grant the lock to another session. A block that loses the lock raises `LockLost`.
 
@@ -47,7 +47,7 @@ class LockDescription:
     waiting: int
     """Total number of waiters."""
     lock_delay: float
-    """Configured delay after a holder is lost, in seconds."""
+    """Seconds for which the lock stays vacant after its holder's session or lease expires."""
     delayed: float
     """Seconds of log time left in the current lock delay, or 0."""
     time: float
@@ -62,7 +62,7 @@ class Granted:
     session: int
     client: str
     since: float
-    """Log time in seconds."""
+    """Log time at which the lock was granted, in seconds."""
     revision: int
 
 
@@ -80,8 +80,9 @@ class Lost:
 
     token: int
     cause: Literal["expired", "evicted", "handed over"]
-    """`"expired"` if its session ended, `"evicted"` if the lock was broken, or `"handed over"` if
-    another process took over the grant. A hand-over is followed by `Granted`.
+    """`"expired"` if the holder's session or lease ended, `"evicted"` if the lock was broken, or
+    `"handed over"` if another process took over the grant. A hand-over is followed by `Granted`,
+    and later by `"expired"` if the new process does not request the lock in time.
     """
     revision: int
 
@@ -113,13 +114,13 @@ class Lock(Entered, Watchable):
     A lock allows 10,000 waiters, of which `describe()` lists the first 1,000. `lock_delay` can be
     at most 24 hours.
 
-    Deadlock detection misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for
-    another task or thread, a mutex that another thread of the process holds or awaits, or shrinking
-    a semaphore. The search stops after 1,000 tasks or threads, the first 1,000 waiters of a
-    resource, or about 40 resources with long queues.
+    Deadlock detection misses cycles that involve a grant held outside an `async with` block,
+    `wait_any()`, a wait for another task or thread, a mutex that another thread of the process
+    holds or awaits, or shrinking a semaphore. The search stops after 1,000 tasks or threads, the
+    first 1,000 waiters of a resource, or about 40 resources with long queues.
 
-    On `shared://`, a cycle that mixes mutexes with other grants is found after half a second. Such
-    a wait lists a temporary lock named `folkmoot-wait/...`.
+    On `shared://`, a cycle that mixes mutexes with other grants is found after half a second.
+    During such a wait, listings show a temporary lock named `folkmoot-wait/...`.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)
@@ -203,7 +204,7 @@ class Lock(Entered, Watchable):
             The grant, which carries the fencing token.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
@@ -231,7 +232,8 @@ class Lock(Entered, Watchable):
             The grant.
 
         Raises:
-            WouldBlock: The lock is not free, even if the caller is its holder.
+            WouldBlock: The lock is not free, even if the caller's session holds it. A lease that
+                already holds the lock gets its grant again instead.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
@@ -251,7 +253,7 @@ class Lock(Entered, Watchable):
         Args:
             token: Break the lock only if the holder has this fencing token. `None` matches any
                 holder, with a warning.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The old holder's token, or `None` if there was no holder.
@@ -300,8 +302,8 @@ class Lock(Entered, Watchable):
         Holders, waiters and a delay that is already running are not affected.
 
         Args:
-            lock_delay: Seconds between the loss of a holder and the next grant.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            lock_delay: Seconds between the expiry of a holder and the next grant.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         changes = self.configuration(lock_delay)
         await write_settings(self._resource, changes, timeout)

@@ -6,8 +6,10 @@ Pure: no I/O, no clock, no randomness. `lock.py` is the client side, and states 
                delay, and the end of a running delay
     commands   acquire(request, timeout_ms, ttl_ms, label) -> token, or 0 if not granted yet
                break_lock(token or nil) -> the evicted holder's token, or 0
-               release, withdraw and extend: see `base/grant_machine.py`
+               inherited: release, withdraw, extend and others (`base/grant_machine.py`),
+               and folkmoot_configure (`base/settings_machine.py`)
     queries    describe()     peek() -> the first waiter's client name, or nil
+               inherited: folkmoot_get_settings
     events     to a claim's owner: grant, timed_out, ended, revoked (`base/grant_queue.py`)
                to watchers: granted, freed (`base/grant_machine.py`)
 
@@ -55,7 +57,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
     }
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Read `lock_delay_ms`, the time between the loss of a holder and the next grant."""
+        """Read `lock_delay_ms`, the time between the expiry of a holder and the next grant."""
         super().__init__(config)
         self._delay_ms: int = config.get("lock_delay_ms", 0)
         self._delayed_until: int | None = None
@@ -131,7 +133,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         return {"lock_delay_ms": self._delay_ms}
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Load the settings that `folkmoot_config` returned."""
         self._delay_ms = config["lock_delay_ms"]
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
@@ -142,7 +144,7 @@ class LockMachine(HeldMachine, ConfigurableMachine):
 
     @property
     def folkmoot_is_delayed(self) -> bool:
-        """Whether the delay after a lost holder is running."""
+        """Whether the lock is being kept vacant for the lock delay, after its holder expired."""
         return self._delayed_until is not None
 
     def is_empty(self) -> bool:

@@ -118,7 +118,7 @@ class Locks:
                 if client.enclosing_grants():
                     raise
             except (GrantLost, OperationTimeout):
-                await client.decided()  # wait for the outcome of any hand-over in progress
+                await client.decided()  # let any close or hand-over in progress finish first
                 raise
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
@@ -225,7 +225,8 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
         with CommandCollector(client) as extend:
             for claim in claims:
                 claim.resource.send(LockMachine.extend, claim.token, ttl_ms)
-        # This is refused if a lock was lost. The client then already knows, and `check` raises.
+        # The TTL transaction is refused if a lock was lost. The client has then been told of the
+        # loss, so `check` below raises it.
         await extend.refused()
     for claim in claims:
         claim.check()

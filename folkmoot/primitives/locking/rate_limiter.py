@@ -2,7 +2,8 @@
 
 Guarantees:
 
-* In any interval, the permits issued are limited to the rate times the interval, plus the burst.
+* In any interval, the permits issued are limited to the rate times the interval, plus the burst. If
+  the server's timer fires late, queued waiters may also catch up by 50 ms worth of permits.
   Intervals are measured in log time, which pauses while the cluster has no leader.
 * Waiters are served in order of arrival. A waiter that wakes too late, as after an event loop
   stall, requests its permits again. Otherwise all overdue waiters would proceed together.
@@ -42,12 +43,14 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
 
 LATENESS_S = 0.1
-"""A waiter may always wake this late and keep its reservation, however high the rate."""
+"""Seconds by which a waiter may always wake late and still use its permits, however high
+the rate.
+"""
 FULL_RETRY_S = 5.0
 """The longest pause before a caller tries a full queue again."""
 UPGRADE_RETRY_S = 60.0
 _no_queue_until: WeakKeyDictionary[object, float] = WeakKeyDictionary()
-"""For each client whose cluster has refused `enqueue`, when to try it again."""
+"""For each client whose servers are too old for `enqueue`, the time at which to try it again."""
 
 
 def _is_fractional(rate: object) -> bool:
@@ -165,7 +168,8 @@ class RateLimiter(Proxy):
             # A call that does not wait for permits still needs time for the round trip.
             timeout = self._client.config.connect_timeout_s
         count, leniency = integer(count, "count", 1), 1
-        # Set once a request is accepted. The call then survives a lost session or a deletion.
+        # `retry` is set once the limiter has accepted a request. From then on, the call repeats the
+        # request after a lost session or the limiter's deletion, instead of failing.
         retry: Retry | None = None
         resource = self._resource
         while True:
@@ -184,7 +188,9 @@ class RateLimiter(Proxy):
                     if await self._take_turn(request, count, leniency, deadline):
                         return 0.0
                     if request.reservation is not None:
-                        leniency *= 2  # an event loop that always lags must not starve its waiters
+                        # The task woke too late. Tolerate more next time, or an event loop that
+                        # always lags would never get a permit.
+                        leniency *= 2
                     request.leave(is_usable=False)
                 elif most_ms is not None and answer > most_ms:
                     return answer / 1000
@@ -204,7 +210,10 @@ class RateLimiter(Proxy):
     async def _take_turn(
         self, request: PermitRequest, count: int, leniency: int, deadline: Deadline
     ) -> bool:
-        """Wait until an accepted request's permits are due. Return false if it missed them."""
+        """Wait until an accepted request's permits are due, and return whether they may be used.
+
+        Return False if the request lost its place in the queue, or the task woke too late.
+        """
         remaining_s = deadline.seconds()
         patience = Deadline(None if remaining_s is None else remaining_s + LAST_ANSWER_S)
         message = f"rate limiter {self.name!r}: no permit arrived within the timeout"
@@ -227,7 +236,7 @@ class RateLimiter(Proxy):
         return float(config.get("per_ms", 0) / 1000 / config.get("rate", 1))
 
     async def _sleep(self, wait_s: float) -> float:
-        """Wait for a reservation, and return how many seconds late the task woke."""
+        """Sleep until reserved permits are due, and return how many seconds late the task woke."""
         if not wait_s:
             await anyio.lowlevel.checkpoint()
             return 0.0
@@ -246,16 +255,16 @@ class RateLimiter(Proxy):
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Queued waiters are served, and used permits are replenished, at the new rate. If that is
-        lower, up to 1,000 waiters keep their times so that accepted timeouts hold. Omitted settings
-        stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. If the rate or
+        burst is lowered, up to 1,000 waiters are still served at the old rate, so that those with a
+        timeout get their permits in time. Omitted settings stay as they are.
 
         Args:
             rate: Number of permits per period. A fraction also needs `per`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. If omitted, a burst that equals
                 the old rate becomes the new rate.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         if per is None and _is_fractional(rate):
             raise UsageError(f"rate={rate!r}: pass the period with a fractional rate, as in per=1")

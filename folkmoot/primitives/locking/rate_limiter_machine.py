@@ -16,7 +16,8 @@ permits return only by `refund`, never at the end of a session, whose process ma
                enqueue(request, count, most_ms) -> the same, or [log time] if it is queued
                withdraw(request) -> [log time, whether it was queued]
                refund(count, place)
-    queries    describe()
+               inherited: folkmoot_configure (`base/settings_machine.py`)
+    queries    describe(), and the inherited folkmoot_get_settings()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
                absent [request]     the waiter was dropped because its session seems dead
 
@@ -51,9 +52,13 @@ QUEUED_MAX = 100_000
 SERVED_MAX = 1000
 """The most waiters that one call of `_serve` handles. The next deadline continues with the rest."""
 CONFIRM_MS = 3000
-"""A session that leaves a grant unconfirmed for this long gets no more: it may be dead."""
+"""How long a session with further waiters has to confirm that it received permits. After that it
+may be dead, so its waiters are dropped when their turn comes.
+"""
 CATCH_UP_MS = 50
-"""A deadline can fire this late without lowering the rate."""
+"""How late the timer that serves waiters may fire without lowering the rate. Permits are backdated
+by up to this much, so that the following waiters catch up.
+"""
 WAITER_BYTES = 24
 GRANTED, ABSENT = "done", "absent"
 
@@ -94,9 +99,10 @@ class RateLimiterMachine(ConfigurableMachine):
     def acquire(
         self, context: Context, count: Count, most_ms: Milliseconds | None
     ) -> tuple[int, int] | tuple[int, int, int] | int:
-        """Reserve permits, and return the wait in ms and the reservation's `place` for `refund`.
+        """Reserve permits. Return the wait in ms, and `place`, which identifies them in `refund`.
 
-        If the wait would exceed `most_ms`, reserve nothing and return only the wait.
+        If the limiter has been reconfigured, also return the ms that the permits take to accrue. If
+        the wait would exceed `most_ms`, reserve nothing and return only the wait.
         """
         wait_ms = self._wait_behind_queue(context, count)
         if most_ms is not None and wait_ms > most_ms:
@@ -116,7 +122,11 @@ class RateLimiterMachine(ConfigurableMachine):
     def enqueue(
         self, context: Context, request: Request, count: Count, most_ms: Milliseconds | None
     ) -> tuple[int, ...] | int:
-        """Take permits that are available, or join the queue unless the wait is too long."""
+        """Take permits if they are available now, or else queue the request.
+
+        If the wait would exceed `most_ms` or the queue is full, only return the expected wait in
+        ms.
+        """
         wait_ms = self._wait_behind_queue(context, count)
         if not wait_ms:
             return self.acquire(context, count, 0)
@@ -134,7 +144,10 @@ class RateLimiterMachine(ConfigurableMachine):
     @frees
     @needs_level(QUEUE_LEVEL)
     def withdraw(self, context: Context, request: int) -> tuple[int, bool]:
-        """Remove a request if it is queued, confirm the session's grants, and return the time."""
+        """Remove a request if it is queued. Return (log time, whether it was queued).
+
+        Clients also send this to confirm that they have received permits, and so are still alive.
+        """
         queue, session = self._queue, context.session
         was_queued = request in queue.requests_of(session)
         if was_queued or session in queue.unconfirmed:
@@ -179,7 +192,7 @@ class RateLimiterMachine(ConfigurableMachine):
         return {"rate": self._rate, "per_ms": self._per // SCALE, "burst": self._burst}
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Load the settings that `folkmoot_config` returned."""
         self._rate, self._burst = config["rate"], config["burst"]
         self._per = config["per_ms"] * SCALE
 
@@ -192,7 +205,8 @@ class RateLimiterMachine(ConfigurableMachine):
         context.accept()
         had_waiters = bool(self._queue)
         if config["rate"] * per < rate * config["per_ms"] * SCALE or config["burst"] < self._burst:
-            # Reserve at the old rate first, so that waiters still meet their accepted timeouts.
+            # Waiters were queued because the old rate could serve them within their timeouts.
+            # Reserve their permits at that rate before lowering it.
             self._serve(context, until=self._queue.promised_until)
         self.folkmoot_load_config(config)
         now = context.time * SCALE
@@ -221,7 +235,7 @@ class RateLimiterMachine(ConfigurableMachine):
 
     @property
     def snapshot_bytes(self) -> int:
-        """The size of the queue."""
+        """The estimated size of the queue of waiters in a snapshot."""
         return WAITER_BYTES * len(self._queue)
 
     def idle(self) -> bool:
@@ -229,7 +243,9 @@ class RateLimiterMachine(ConfigurableMachine):
         return not (self._next or self._returned or self._queue or self.folkmoot_is_configured)
 
     def snapshot(self) -> Any:
-        """Return `_next`, the refunded time ranges, the queue, and any configured settings."""
+        """Return the time by which all issued permits accrue, the refunded time ranges, the queue,
+        and any configured settings.
+        """
         returned = sorted(self._returned.items())
         return self.folkmoot_wrap([self._next, returned, *self._queue.snapshot()])
 
@@ -243,9 +259,7 @@ class RateLimiterMachine(ConfigurableMachine):
         return int(count * self._per // self._rate)
 
     def _ahead(self, context: Context, count: int) -> int:
-        """Return how many microseconds `_next` would be in the future after `count` more
-        permits.
-        """
+        """Return the microseconds until all issued permits, and `count` more, have accrued."""
         return max(0, self._next - context.time * SCALE) + self._accrual(count)
 
     def _wait_ms(self, context: Context, count: int) -> int:
@@ -270,7 +284,11 @@ class RateLimiterMachine(ConfigurableMachine):
         return max(0, -(-due // SCALE))
 
     def _serve(self, context: Context, *, until: float = 0) -> None:
-        """Serve the waiters that are due, and give reservations to those due by `until`."""
+        """Grant permits to the waiters that are due, and reserve for those due by log time `until`.
+
+        Handle at most `SERVED_MAX` waiters. Drop a waiter whose session has ended, or has left
+        earlier permits unconfirmed for more than `CONFIRM_MS`.
+        """
         queue, now = self._queue, context.time
         for _ in range(min(len(queue), SERVED_MAX)):
             wait_ms = max(0, self._due_ms() - now)

@@ -132,15 +132,16 @@ class ReadWriteLock(Shared):
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
-            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
+            keep_place: With `lease` and `request_key`, stay in the queue after a timeout, for the
+                next call.
 
         Returns:
             The grant.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
-            LimitExceeded: The lock has too many waiters.
+            LimitExceeded: The lock has too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -178,9 +179,9 @@ class ReadWriteLock(Shared):
             The grant.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
-            LimitExceeded: The lock has too many waiters.
+            LimitExceeded: The lock has too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -199,7 +200,7 @@ class ReadWriteLock(Shared):
 
         Args:
             grant: The grant, or `None` for the one that the calling task acquired.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant has ended.

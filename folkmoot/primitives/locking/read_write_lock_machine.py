@@ -5,7 +5,7 @@ Pure: no I/O, no clock, no randomness. `read_write_lock.py` is the client side.
     state      the holders, the queue of waiters, and the last fencing token
     commands   acquire(request, timeout_ms, writes, ttl_ms, label) -> token, or 0 if not granted yet
                downgrade(token)
-               release, withdraw, extend and evict: see `base/grant_machine.py`
+               inherited: release, withdraw, extend, evict and others (`base/grant_machine.py`)
     queries    describe()
     events     see `base/grant_machine.py`
 

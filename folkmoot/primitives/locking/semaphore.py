@@ -7,7 +7,7 @@ Guarantees:
 * A request gets all its permits at once. Requests are served in order of arrival, so small requests
   cannot starve a large one.
 * Permits return when they are released, when an operator evicts their holder, or when their session
-  ends. The log entry that frees them also grants them to the next waiters.
+  or lease ends. The log entry that frees them also grants them to the next waiters.
 * Each grant has its own fencing token, and guards its block as described in `lock.py`.
 """
 
@@ -127,15 +127,17 @@ class Semaphore(Entered, Shared):
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
-            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
+            keep_place: With `lease` and `request_key`, stay in the queue after a timeout, for the
+                next call.
 
         Returns:
             One grant for all the permits.
 
         Raises:
-            SemaphoreTimeout: The timeout expired. The request is withdrawn.
+            SemaphoreTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is
+                set.
             SemaphoreLost: `resize()` reduced the size below `permits` during the wait.
-            LimitExceeded: `permits` exceeds the size, or there are too many waiters.
+            LimitExceeded: `permits` exceeds the size, or there are too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -173,7 +175,7 @@ class Semaphore(Entered, Shared):
             One grant for all the permits.
 
         Raises:
-            WouldBlock: The permits are not available.
+            WouldBlock: Too few permits are free, or other requests are waiting.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
@@ -192,7 +194,7 @@ class Semaphore(Entered, Shared):
             A grant whose `part` is the number of permits acquired.
 
         Raises:
-            WouldBlock: No permit is available.
+            WouldBlock: No permit is free, or other requests are waiting.
         """
         resource, request = self._resource, lease_request(self._client, lease, is_exclusive=False)
 
@@ -214,7 +216,7 @@ class Semaphore(Entered, Shared):
         Args:
             grant: The grant, or `None` for the one that the calling task acquired.
             permits: Number of permits to keep, at least 1.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant has ended.
@@ -235,7 +237,7 @@ class Semaphore(Entered, Shared):
 
         Args:
             permits: The new size, at least 1.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         changes = self.configuration(permits)
         await write_settings(self._resource, changes, timeout)
@@ -258,7 +260,7 @@ class Semaphore(Entered, Shared):
 
         Args:
             permits: The new size. With 0, no further permits are granted.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The previous size.

@@ -6,8 +6,9 @@ Pure: no I/O, no clock, no randomness. `semaphore.py` is the client side.
     commands   acquire(request, timeout_ms, permits, ttl_ms, label) -> token, or 0 if not granted
                drain(request) -> [token, permits]     keep(token, permits)
                resize(permits) -> the previous size
-               release, withdraw, extend and evict: see `base/grant_machine.py`
-    queries    describe()
+               inherited: release, withdraw, extend, evict and others (`base/grant_machine.py`),
+               and folkmoot_configure (`base/settings_machine.py`)
+    queries    describe(), and the inherited folkmoot_get_settings()
     events     see `base/grant_machine.py`
 
 Invariants:
@@ -60,7 +61,8 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
     ) -> int:
         """Grant all the permits and return the token, or queue the request and return 0.
 
-        If `timeout_ms` is 0, a request that cannot be granted returns 0 without being queued.
+        If `timeout_ms` is 0, a request that cannot be granted returns 0 without being queued. Raise
+        LimitExceeded if `permits` exceeds the semaphore's size.
         """
         if permits > self._grants.size:
             raise LimitExceeded(f"{permits} permits are wanted, and there are {self._grants.size}")
@@ -105,7 +107,7 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         return {"permits": self._grants.size}
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Adopt settings."""
+        """Load the settings that `folkmoot_config` returned."""
         self._grants.size = config["permits"]
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
@@ -127,7 +129,11 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
-        """Return the grant queue. It has the format of version 1 unless `_is_pinned` is set."""
+        """Return the grant queue as plain data.
+
+        It is wrapped in a dict only after a resize under machine version 2, so that version 1 can
+        read every other snapshot.
+        """
         return {"resized": super().state()} if self._is_pinned else super().state()
 
     def load(self, data: Any) -> None:
