@@ -22,7 +22,7 @@ needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="apt install chromi
 
 
 class Scene:
-    """A cluster, its clients, and a browser on the page of a follower."""
+    """A cluster, its clients, and a browser that shows a follower's web console."""
 
     def __init__(self, cluster: LocalCluster, page: Page, leader: int, stack: ExitStack) -> None:
         self.cluster, self.page, self.leader, self._stack = cluster, page, leader, stack
@@ -40,7 +40,7 @@ class Scene:
         return said.strip()
 
     def hold(self, name: str, what: str, shown_in: str = "Holders") -> Popen[str]:
-        """Start a client that holds or waits for a resource, and check that its page lists it."""
+        """Start a client that holds or awaits a resource, and check that the console lists it."""
         process = self.start(name, f"{what} --session-timeout 5 -- sleep 600")
         self.go(f"resource?name={what.split()[1]}")
         expect(self.part(shown_in)).to_contain_text(name)

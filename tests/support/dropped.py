@@ -1,4 +1,4 @@
-"""Helpers for tests that a client leaves its resources through reference counting alone."""
+"""Helpers for testing that a client closes unreferenced resources without the cycle collector."""
 
 import gc
 from contextlib import contextmanager

@@ -135,7 +135,10 @@ class Hanging(Machine):
 
 
 def set_hang(place, how):
-    """Make the machine call the function `how` at a place, or behave again if `how` is None."""
+    """Make `Hanging` call this module's function named `how` at `place`, such as "restore".
+
+    If `how` is None, restore the normal behaviour there.
+    """
     path = Path(os.environ["HANGS"], place)
     if how is None:
         path.unlink()

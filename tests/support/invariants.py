@@ -1,10 +1,11 @@
-"""The invariants that classes state in their docstrings, checked on living objects.
+"""Checks the invariants that classes state in their docstrings, on live objects.
 
-`check(root)` walks over everything that hangs on an object, and asks each part whether what its
-class promises holds. The simulator does so while it runs, so each promise is tried under all its
-faults. Cheap ones are assertions in the code itself; these would cost too much there.
+`check(root)` visits the objects that are reachable from `root`, and runs the check registered for
+each one's class. The simulator calls it periodically, so the invariants are tested under faults.
+Cheap invariants are asserted in the product itself; these would be too slow there.
 
-A class that states invariants has a function here, or a line in HELD_BY. See test_invariants.py.
+Each class that states invariants needs a check here, or an entry in `HELD_BY` that names the file
+which tests them. test_invariants.py enforces this.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ HELD_BY = {
     "Authorizer": "tests/unit/core/state/access/test_access.py",
     "AccessControl": "tests/unit/core/replica/serving/test_access_control.py",
     "PolicyCommands": "tests/unit/core/state/access/test_access.py",
-    # What never happens, or happens once: seen over time, not in one moment.
+    # Invariants about sequences of events, which cannot be checked on one moment's state.
     "BackgroundTask": "tests/unit/api/test_cluster.py",
     "Call": "tests/unit/sync/test_threads.py",
     "Candidacy": "tests/unit/primitives/coordination/test_campaign.py",
@@ -153,7 +154,7 @@ HELD_BY = {
     "ResourceTypes": "tests/unit/core/replica/serving/test_admission.py",
     "Restore": "tests/unit/core/state/test_snapshot_freeze.py",
     "Journal": "tests/unit/core/state/test_journal.py",
-    # Of files: checked wherever one is read, and by cutting and damaging them.
+    # Invariants of files. They are checked on reading, and by tests that truncate or damage files.
     "ArchiveTable": "tests/unit/core/storage/test_snapshot_corruption.py",
     "Archive": "tests/unit/core/storage/test_compaction_contract.py",
     "BackupWriter": "tests/unit/core/storage/test_backup_file.py",
@@ -172,25 +173,25 @@ HELD_BY = {
     "SnapshotFileWriter": "tests/unit/core/storage/test_compaction_crashes.py",
     "ItemsOutput": "tests/unit/core/storage/test_compaction.py",
     "StorageWriter": "tests/unit/core/storage/test_writer_thread.py",
-    "Changes": "tests/support/invariants.py",  # beside the Multiplexer, which knows all there is
-    # Of links.
+    "Changes": "tests/support/invariants.py",  # checked as part of the `Multiplexer` below
+    # Mostly invariants of network connections.
     "BaseLink": "tests/unit/transport/test_links.py",
     "BaseTransport": "tests/unit/transport/test_links.py",
     "FrameReader": "tests/unit/transport/test_frame.py",
     "Lane": "tests/unit/transport/test_memory.py",
     "UncancelledTasks": "tests/unit/transport/test_links.py",
     "Waiters": "tests/unit/primitives/data/test_counter_machine.py",
-    # Of proxies.
+    # Invariants of the primitives' client-side classes.
     "Claim": "tests/unit/primitives/grants/test_guarded_grant.py",
     "LeaseState": "tests/unit/primitives/grants/test_leases.py",
     "Watch": _WATCHES,
     "_Race": "tests/unit/api/test_wait_any.py",
 }
-"""The tests that hold the invariants of the other classes."""
+"""Class name -> the file that tests its invariants, for classes without an entry in `CHECKS`."""
 
 
 def holds(kind: type[T]) -> Callable[[Callable[[T], None]], Callable[[T], None]]:
-    """Register the invariants of a class."""
+    """Return a decorator that registers a function as the invariant check for a class."""
 
     def register(function: Callable[[T], None]) -> Callable[[T], None]:
         CHECKS[kind] = function
@@ -200,7 +201,7 @@ def holds(kind: type[T]) -> Callable[[Callable[[T], None]], Callable[[T], None]]
 
 
 def check(root: object) -> int:
-    """Check everything that hangs on an object; return how many checks that were."""
+    """Check the invariants of the objects reachable from `root`. Return the number of checks."""
     count = 0
     found = _reachable(root)
     for thing in compress(found, map(_HELD.__getitem__, map(type, found))):
@@ -216,9 +217,10 @@ def check(root: object) -> int:
 
 
 def _reachable(root: object) -> list[object]:
-    """Walk over the objects of this package, and containers of them.
+    """Return `root`, and the Folkmoot objects and containers that are reachable from it.
 
-    The garbage collector knows what hangs on each, and tells it for a whole level in one call.
+    The search skips types that `_is_walked` rejects. It is breadth-first, because one call of
+    `gc.get_referents` can expand a whole level.
     """
     level, seen = [root], {id(root): root}
     while level:
@@ -230,24 +232,25 @@ def _reachable(root: object) -> list[object]:
 
 
 class _ByType(dict[type, T]):
-    """What is found out once for each type: there are millions of objects."""
+    """Caches a function's result for each type, because the checks visit millions of objects."""
 
     def __init__(self, find_out: Callable[[type], T]) -> None:
         self._find_out = find_out
 
     def __missing__(self, kind: type) -> T:
         found = self._find_out(kind)
-        if "<locals>" not in kind.__qualname__:  # such a class may keep a whole cluster alive
+        # Do not cache a class defined in a function: its closures may keep a whole cluster alive.
+        if "<locals>" not in kind.__qualname__:
             self[kind] = found
         return found
 
 
 LEAVES = (Batch, MemberTypes, MemoryFiles, ResourceTypes)
-"""Much hangs on these, and nothing that has invariants here."""
+"""Types that `check` skips for speed. They refer to many objects, none of which has a check."""
 
 
 def _is_walked(kind: type) -> bool:
-    """Whether something that could change may hang on objects of a type."""
+    """Return whether `check` should visit objects of this type, and follow their references."""
     if issubclass(kind, LEAVES):
         return False
     if issubclass(kind, str | bytes | int | float | type) or kind.__module__ == signature.__name__:
@@ -258,7 +261,7 @@ def _is_walked(kind: type) -> bool:
 
 _IS_WALKED = _ByType(_is_walked)
 _HELD = _ByType(lambda kind: [one for one in kind.__mro__ if one in CHECKS])
-"""The classes whose invariants an object keeps."""
+"""Type -> the classes in its MRO that have a registered invariant check."""
 
 
 def _rises(numbers: Iterable[Any]) -> bool:
@@ -281,7 +284,7 @@ def _(it: State) -> None:
 
 @holds(LogView)
 def _(it: LogView) -> None:
-    ends = list(it._ends)  # some may be left of what is gone: see `_remove_gone`
+    ends = list(it._ends)  # may still include batches that were trimmed from the log
     assert _rises(ends)
     assert it.last_index == max([it.start_index, *ends[-1:]])
     assert len(it._times) == len(ends)
@@ -393,7 +396,8 @@ def _(it: Resource) -> None:
 @holds(Session)
 def _(it: Session) -> None:
     if it.ended:
-        return  # it is what is left of one, or its client is still to be told the last answers
+        # An ended session remains only for cleanup, or to deliver its last results.
+        return
     assert 0 <= it.low_water <= it.sequence
     expected = it.results[0].first_sequence if it.results else it.sequence + 1
     assert expected <= it.low_water + 1
@@ -571,7 +575,7 @@ def _(it: OwnedItems) -> None:
 
 
 def _keys(keys: SortedKeys[Any]) -> list[Any]:
-    """Return them without cutting a rough bucket, as walking over them would."""
+    """Return all keys, in no set order. Normal iteration would sort and split large buckets."""
     return [*(key for bucket in keys._buckets for key in bucket), *keys._buffer]
 
 
@@ -591,7 +595,7 @@ def _(it: SortedKeys[Any]) -> None:
 @holds(Maintenance)
 def _(it: Maintenance) -> None:
     if it._timer.poll_at == -math.inf:
-        return  # all parts are asked in the next turn anyway
+        return  # all maintenance tasks will be polled in the next loop iteration anyway
     due = it._deadline(it._local.clock())
     due_at = it._timer.due_at
     assert due_at <= due + 0.002, f"a part is due at {due}, and none is asked before {due_at}"
@@ -728,7 +732,7 @@ def _(it: SnapshotStore) -> None:
 @holds(ItemsFile)
 def _(it: ItemsFile) -> None:
     if len(it.indexes) != len(it.alive):
-        return  # it is being read
+        return  # the file is still being loaded, so its tables are incomplete
     assert len(it.sizes) == len(it.indexes)
     assert _rises(it.indexes)
     assert it.live_count == it.alive.count(1)
@@ -885,7 +889,9 @@ def _(it: MapHistory) -> None:
 
 @holds(TopicMachine)
 def _(it: TopicMachine) -> None:
-    if it._is_trimming:  # a reduced retention takes effect in steps; see Multiplexer
+    # A reduced retention takes effect in steps, so the topic may still exceed its limits. The check
+    # of `Multiplexer` verifies that the next step is due.
+    if it._is_trimming:
         return
     limits, messages = it._limits, it._messages
     assert messages.size_bytes <= limits.bytes

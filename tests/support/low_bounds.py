@@ -93,7 +93,9 @@ FORMER_NAMES = {
     "OPENED_MAX": "core.state.resource_directory.OPENED_MAX",
     "IN_FLIGHT_COMMANDS": "core.replica.outstanding_commands.UNDER_WAY_COMMANDS",
 }
-"""The names that seed the draws of renamed constants, so that stored seeds stay valid."""
+"""Renamed constant -> its former name. The name seeds the choice of a low value, so using the
+former one keeps the runs of stored seeds unchanged.
+"""
 
 
 @contextlib.contextmanager
@@ -116,7 +118,10 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
 
 @functools.cache
 def _original_name(place: str) -> str:
-    """Return the name that seeds a module's draws, so that stored seeds survive a move."""
+    """Return a module's path from before it was moved, or else its current path.
+
+    The path seeds the choice of low values, so a move would otherwise change each seed's run.
+    """
     old_paths = (old for old, new in NEW_PATHS.items() if new == f"folkmoot.{place}")
     return next(old_paths, place).removeprefix("folkmoot.")
 

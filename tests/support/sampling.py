@@ -17,9 +17,11 @@ def scaled(sample: int, full: int) -> int:
 
 
 def rotating_cells(cells: list, parts: int, always: list | tuple = ()) -> list:
-    """Return `always` and one in `parts` of the cells, chosen by a hash of the package's source.
+    """Return the test cases in `always`, and every `parts`-th case of `cells`.
 
-    This is for tables of which even a quarter takes too long. Thorough runs get every cell.
+    A hash of the package's source selects the offset, so the sample rotates as the code changes.
+    Use this if the suite's usual rotation, a quarter of the cases, would still take too long. With
+    `THOROUGH=1`, all of `cells` is returned.
     """
     if is_thorough():
         return cells

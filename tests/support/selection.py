@@ -31,10 +31,11 @@ def rotates(item: pytest.Item) -> bool:
 
 
 def quarters(items: Iterable[pytest.Item]) -> dict[pytest.Item, int]:
-    """Assign each rotating case to a quarter, independently of other test functions.
+    """Divide the rotating test cases into four shards, of which the long suite normally runs one.
 
-    A function's cases are divided evenly. Each goes where its parameter values are rarest, because
-    every fourth case of a cross product would often have the same value.
+    Each function's cases are divided evenly, and independently of other functions. A case goes to
+    the shard in which its parameter values are rarest, because every fourth case of a cross product
+    would often have the same value.
     """
     tables, assigned = defaultdict(list), {}
     for item in sorted(filter(rotates, items), key=lambda item: item.nodeid):
@@ -72,7 +73,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import what would be deselected: its dependencies may be missing."""
+    """Skip files that the suite excludes, because their dependencies may not be installed."""
     only_quick = config.option.suite == "quick"
     if (only_quick or config.option.without_slow) and collection_path.suffix == ".py":
         return bool(_SLOW_MODULE.search(collection_path.read_text("utf-8"))) or None
@@ -89,7 +90,7 @@ def _shares_compilation(config: pytest.Config) -> bool:
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let the second worker import the files in reverse order.
+    """In the quick suite, let the second xdist worker import the test files in reverse order.
 
     In a fresh clone, collection is mostly compilation. This way, each worker compiles half of the
     files, and finds the others in the cache.

@@ -31,7 +31,7 @@ class SlowWriter(InstantWriter):
 
     @property
     def idle(self):
-        return False  # prevents syncs on the event loop
+        return False  # the server would sync inline, without the delay, if the writer were idle
 
     def submit(self, writes):
         self._queued += writes
@@ -71,7 +71,10 @@ def slow_cluster(**raft):
 def fail_over(
     seed, round_trip_s, sync_s, *, election_timeout_s=0.5, session_timeout_s=5.0, is_silent=False
 ):
-    """Kill or cut off the leader of six idle lock holders. Return (new terms, lost locks)."""
+    """Kill the leader, or partition it if `is_silent`, while six idle clients each hold a lock.
+
+    Returns how far the term rose, and how many locks were lost.
+    """
     config = folkmoot.ClientConfig(session_timeout_s=session_timeout_s)
     outcome = []
 
@@ -81,7 +84,8 @@ def fail_over(
     async def story(sim):
         async with AsyncExitStack() as stack:
             grants = []
-            for number in range(6):  # spreads their heartbeats over one interval
+            # Stagger the six clients' starts, to spread their keep-alives over one interval.
+            for number in range(6):
                 cluster = await stack.enter_async_context(folkmoot.open(sim.url, config=config))
                 grants.append(await cluster.lock(str(number)).acquire())
                 await asyncio.sleep(session_timeout_s / 18)

@@ -20,7 +20,7 @@ from tests.support.nodes import Nodes
 from tests.support.polling import until
 
 ANSWER_S = 10.0
-"""A server that has not answered by then has failed the test."""
+"""Seconds to wait for a server's response before the test fails."""
 
 
 @attrs.define

@@ -27,7 +27,11 @@ PROGRESS_EACH = 100
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Return the exit status: 1 if a seed fails, or 2 if many seeds had too little coverage."""
+    """Run the command line, and return the exit status.
+
+    The status is 1 if a run fails. It is 2 if all seeds pass, but together missed a required
+    coverage counter or rarely exercised an availability check.
+    """
     parser = _parser()
     arguments = parser.parse_args(argv)
     if arguments.bug and arguments.bug not in TWINS:

@@ -164,9 +164,11 @@ class AcrossWork:
         self._call(self.client.core.targets.directory, name, args, then)
 
     def _call(self, target: Target, name: str, args: tuple[Any, ...], then: Any = None) -> None:
-        """Issue a command. Except for `acquire`, retry after any error but a `CommandError`.
+        """Issue a command, and pass the finished call to `then`.
 
-        Retries have random delays, because some clients exceed the server's window on purpose.
+        Commands other than `acquire` are retried after any error but a `CommandError`. Some clients
+        deliberately send more commands than the server accepts at once, so the retries are spread
+        out with random delays.
         """
 
         def again() -> None:

@@ -68,7 +68,7 @@ class Call(Command):
 
     @property
     def was_dropped(self) -> bool:
-        """Whether a server replaced it with the marker of a cancelled command."""
+        """Whether a server replaced this command with a cancellation marker, so it never ran."""
         return str(self.error) == "cancelled"
 
     @property
@@ -119,7 +119,9 @@ class Claim:
 
     target: Target
     state: str = "idle"
-    """idle, asked, waiting, held, leaving"""
+    """One of "idle", "asked" (no response yet), "waiting" (queued for the grant), "held" and
+    "leaving" (being released or withdrawn).
+    """
     request: int = 0
     token: int = 0
 
@@ -249,7 +251,7 @@ class Application:
             (target, "add", (1,)) for target in self.rng.sample(self.pair, 2)
         ]
         if self.rng.random() < 0.3:
-            # expects a version that never exists
+            # This write expects a key version that never exists, so the transaction fails.
             refused = self.map, "set", ("a", b"", -1, 1 << 40)
             parts.insert(self.rng.randrange(3), refused)
         self._together(parts)
@@ -292,7 +294,7 @@ class Application:
         self._call(self.map, "set_many", (dict.fromkeys(keys, padded), ttl))
 
     def _use_till(self) -> None:
-        """Call the machine that is being upgraded. Only its new release has `refund`."""
+        """Call `Till`, the state machine of upgrade runs. Only its new release has `refund`."""
         till = self.client.core.targets.make("till", "till", 1, {})
         self._call(till, "refund" if self.rng.random() < 0.15 else "sell", ())
 
@@ -505,7 +507,10 @@ class Application:
             claim.state = "idle"
 
     def on_crash(self) -> None:
-        """Report the crashed client's pending commands as having unknown outcomes."""
+        """Report the crashed client's pending commands as having unknown outcomes.
+
+        Also report that the client no longer believes that it holds any lock or leadership.
+        """
         world = self.client.world
         for operation in self.pending:
             if isinstance(operation, Call):

@@ -23,11 +23,17 @@ from tests.search.sim.simulation import Failure, Outcome, simulate
 from tests.search.sim.trace import APPLIED, SOMETIMES
 
 LONG_RUN = 300
-"""A campaign of at least this many seeds must hit every counter in `SOMETIMES`."""
+"""A campaign of at least this many seeds fails if a coverage counter in `SOMETIMES` stays at zero,
+unless `--with` has selected one variant.
+"""
 SAMPLE_MIN = 20
-"""From this many seeds on, each check of availability must have applied in half of them."""
+"""A campaign of at least this many seeds fails if an availability check reached a verdict in fewer
+than half of the runs. One-host runs are not counted.
+"""
 REPEAT_EACH = 100
-"""Seeds divisible by this are rerun under another PYTHONHASHSEED, to check determinism."""
+"""Seeds divisible by this are rerun under another PYTHONHASHSEED, to check determinism. Runs that
+fail or have a planted bug are not rerun.
+"""
 CPU_S_MAX = 300
 """A run that uses more CPU seconds is assumed to loop forever. A typical run takes one or two."""
 _AHEAD = 4
@@ -69,7 +75,10 @@ def _prepare_process() -> None:
 
 
 def collect_rarely() -> None:
-    """Make garbage collection rare, as most objects live for a whole run. Collect between runs."""
+    """Make automatic garbage collection rare, because most objects live for a whole run.
+
+    The caller should call `gc.collect()` between runs.
+    """
     gc.freeze()
     gc.set_threshold(500_000)
 
@@ -129,7 +138,7 @@ class Tally:
     cpu_s: float = 0.0
     counts: Counter[str] = attrs.field(factory=Counter)
     applied: Counter[str] = attrs.field(factory=Counter)
-    """For each name in APPLIED, the number of seeds that counted it."""
+    """For each availability check in `APPLIED`, the number of passing runs that exercised it."""
     failed: list[Result] = attrs.field(factory=list)
 
     def add(self, result: Result) -> None:
@@ -147,7 +156,10 @@ class Tally:
 
     @property
     def rarely_applied(self) -> list[str]:
-        """The checks that applied in under half of the cluster runs. Empty below `SAMPLE_MIN`."""
+        """The availability checks that reached a verdict in under half of the cluster runs.
+
+        The list is empty if fewer than `SAMPLE_MIN` seeds have run.
+        """
         rare = [name for name in APPLIED if 2 * self.applied[name] < self.clusters]
         return rare if self.seeds >= SAMPLE_MIN else []
 

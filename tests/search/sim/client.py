@@ -59,7 +59,9 @@ class SimClient:
         if options.small_limits and world.random(f"greed {number}.{life}").random() < 0.3:
             _make_greedy(self.core.pipeline)
         self.session_id = 0
-        """The session whose notices are being delivered. `core` may already have a newer one."""
+        """The session whose events and state changes are being delivered to the application. `core`
+        may already have a newer session.
+        """
         self.connections: dict[int, Connection] = {}
         """Connections and connection attempts, by the number that `core` assigned to each."""
         self._connected_session = 0
@@ -149,7 +151,7 @@ class SimClient:
 
     @property
     def is_stranded(self) -> bool:
-        """Whether all servers changed address while the client was too cut off to learn of it."""
+        """Whether the client knows no server's current address, and had no chance to learn one."""
         world, addresses = self.world, self.core.connector.addresses
         known = {*addresses.cluster.given, *addresses._advertised}
         present = [one.config.member().client_address for one in world.members.values()]
@@ -228,7 +230,7 @@ class SimClient:
 
 
 def _make_greedy(pipeline: Pipeline) -> None:
-    """Make a client use twice the command window that the servers allow."""
+    """Make a client keep up to twice as many commands in flight as the servers allow."""
     keep_to, repeat_frames = pipeline.apply_limits, pipeline.resend_frames
 
     def keep_to_more(limits: LimitsConfig, frame_bytes: int) -> None:
@@ -236,7 +238,10 @@ def _make_greedy(pipeline: Pipeline) -> None:
         pipeline.window *= 2
 
     def repeat_in_frames_that_fit(session_id: int, event_index: int) -> list[bytes]:
-        """Keep each resent frame within the real window, or it would be rejected forever."""
+        """Limit each resent frame to the number of commands that servers allow in flight.
+
+        A larger frame would be rejected on every retry.
+        """
         usual = pipeline.frame_operations
         pipeline.frame_operations = min(usual, pipeline.window // 2)
         frames = repeat_frames(session_id, event_index)

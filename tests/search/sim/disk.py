@@ -34,7 +34,10 @@ HUNG_POLL_S = 0.05
 
 
 class FixedFiles(MemoryFiles):
-    """A disk whose freed space can be reused, so that a power cut cannot undo a truncation."""
+    """A disk of fixed capacity, on which every truncation is synced at once.
+
+    The freed space may be reused, so a power cut that undid a truncation could overfill the disk.
+    """
 
     def truncate(self, name: str, size_bytes: int) -> None:
         super().truncate(name, size_bytes)
@@ -167,7 +170,10 @@ class SimDisk:
     # Called by the simulator
 
     def work(self) -> None:
-        """Write the next group if the disk is idle; the sync comes later, or at once if inline."""
+        """Write all queued writes, unless a sync is in progress, and schedule their sync.
+
+        With `options.inline_sync`, the sync runs at once, unless a fault is slowing the disk.
+        """
         if self.is_busy or not self._queue:
             return
         member, world = self.member, self.member.world
@@ -218,7 +224,10 @@ class SimDisk:
             member.on_durable(number)
 
     def failed(self, error: Exception) -> None:
-        """Crash the member after an injected disk fault. Any other error fails the run."""
+        """Crash the member after an injected disk fault. Any other error fails the run.
+
+        So does running out of space on a disk of fixed capacity, which the server must prevent.
+        """
         self._check_space(error)
         if isinstance(error, PowerCut):
             self.member.world.trace.count("crashes inside a disk operation")

@@ -63,7 +63,8 @@ class PrimitiveWork:
             config = TABLES[kind].configs[0]
             self._targets[kind] = client.core.targets.make(PREFIX + kind, kind, 1, config)
         operations = TABLES[kind].operations(rng, rng.choice(self._numbers))
-        if kind in HISTORY_TYPES:  # `map_history.py` covers configuring a history
+        # Only the workload in `map_history.py` configures a map's change history.
+        if kind in HISTORY_TYPES:
             operations = [one for one in operations if one[0] != "folkmoot_configure"]
         name, args = rng.choice(operations)
         self.application._call(self._targets[kind], name, tuple(args), self._answered, scope)

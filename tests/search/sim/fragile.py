@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 HOW = ("raise", "refuse", "answer", "data", "twice", "deadline", "end", "cut", "idle", "save")
 SLIPPING = ("raise", "deadline", "end", "cut")
-"""Failure modes that first misuse the context with one of `FAULTS`, as in "cut:retain twice"."""
+"""Failure modes in which the machine can also misuse its `Context` before it raises. The misuse is
+a key of `FAULTS`, appended after a colon, as in "cut:retain twice".
+"""
 
 
 class Fragile(Machine):
@@ -104,7 +106,10 @@ class Fragile(Machine):
         return set(self.watchers)
 
     def idle(self) -> bool:
-        """Return whether the machine is empty. Mending does not disable the failure here."""
+        """Return whether the machine is empty.
+
+        In failure mode "idle", raise instead, regardless of `mended_up_to`.
+        """
         if self.how == "idle":
             raise LookupError("idle")
         return not self.things and not self.watchers and not self.how
@@ -135,7 +140,10 @@ def mended(registry: Registry) -> Registry:
 
 
 def mend(registry: Registry, reports: Reports, begins: int, faults: Iterable[int]) -> None:
-    """Disable the mended machine's failures, up to the first that the server has no record of.
+    """Simulate a bug fix: make the registry's `Fragile` succeed at old entries where it failed.
+
+    The fix covers the log up to, but not including, the first failure that is neither in this
+    server's snapshot nor in `reports`. The server must reproduce that one to match the others.
 
     `begins` is the index of the server's snapshot. `faults` holds the indexes at which the machine
     has failed on any server.
@@ -177,7 +185,8 @@ class FragileWork:
         name = rng.choice(list(self._targets))
         how = rng.choice(HOW) if rng.random() < 0.15 else ""
         if how in SLIPPING:
-            # Derived from the time, because a random draw would invalidate the stored seeds.
+            # Choose the misuse by the current time. An extra random draw would change the runs of
+            # the seeds in `seeds.json`.
             how += f":{list(FAULTS)[int(1000 * client.world.scheduler.now) % len(FAULTS)]}"
         if rng.random() < 0.2:
             self._call(name, "watch")

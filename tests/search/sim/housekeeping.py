@@ -23,11 +23,12 @@ if TYPE_CHECKING:
 
 
 class SimHousekeeping(Housekeeper):
-    """A member's housekeeping, from one start until its next crash or stop."""
+    """Runs a server's compactions and background disk jobs, until it next crashes or stops."""
 
     def __init__(self, disk: SimDisk, rng: random.Random) -> None:
         super().__init__(disk.store, disk.member.wake)
-        # On other disks, skip the check for free space so that the write itself fails.
+        # Check for free space only on disks of fixed capacity. In other runs, an injected shortage
+        # should make the write itself fail.
         self.checks_space = bool(disk.member.world.options.disk_bytes)
         self._disk, self._rng = disk, rng
         self._jobs: deque[tuple[Task, Then]] = deque()
@@ -89,7 +90,11 @@ class SimHousekeeping(Housekeeper):
             self._schedule_pending()
 
     def _do_next(self) -> None:
-        """Start the next task if that is allowed, or else take a compaction step."""
+        """Start the next queued task, or take a compaction step if there is none.
+
+        A compaction's final phase goes before queued tasks. A task that needs exclusive access to
+        the store waits until the log's current sync has finished.
+        """
         if not self._jobs or self.phase == "finish":
             self._step()
             return

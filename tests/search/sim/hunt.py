@@ -111,7 +111,7 @@ BY_CHANGES_OF_MEMBERS = {
     "snapshot_remembers_the_first_members": "",
     "members_forgotten_with_the_log": "",
 }
-"""Like `BY_SEED`, for runs with membership changes."""
+"""Planted bug -> text that its failure must contain, for bugs that need membership changes."""
 
 BY_MIX_UPS = {
     "clusters_not_told_apart": "OnlyMembersSpeak",
@@ -119,12 +119,14 @@ BY_MIX_UPS = {
     "begins_before_all_have_agreed": "",
     "moved_servers_not_written_down": "Liveness",
 }
-"""Like `BY_SEED`, for runs in which disks, addresses and clusters are mixed up."""
+"""Planted bug -> text that its failure must contain, for bugs that need a server with a new
+address, an empty disk or another cluster's data.
+"""
 
 BY_SMALL_DISKS = {
     "follower_outruns_its_compaction": "LogHasSpace",
 }
-"""Like `BY_SEED`, for runs on disks of fixed capacity."""
+"""Planted bug -> text that its failure must contain, for bugs that need disks of fixed capacity."""
 
 QUIET = {"clients": 0, "duration_s": 6.0}
 COMPACTING = {"compacts": True, "clients": 3, "work_rate": 40, "duration_s": 12.0}
@@ -202,7 +204,7 @@ def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
 
 
 def _plain(seed: int, changes: str) -> Options:
-    """Draw a seed's options, but disable two that the stored seeds were found without."""
+    """Draw a seed's options, with `encrypts` and `replays_first` off as the stored seeds assume."""
     return attrs.evolve(Options.draw(seed, changes=changes), encrypts=False, replays_first=False)
 
 
@@ -227,7 +229,10 @@ def stored() -> dict[str, list[int]]:
 
 
 def hunt(bug: str, known: list[int], *, keep: int, search: int) -> list[int]:
-    """Drop stale seeds from the front of `known`. If none remains, search for new seeds."""
+    """Return `known` from the first seed that still exposes the bug.
+
+    If none does, try the seeds below `search`, and return up to `keep` that expose it.
+    """
     for position, seed in enumerate(known):
         if is_caught(bug, seed):
             return known[position:]

@@ -58,7 +58,10 @@ class Attempt:
 
     @property
     def promises(self) -> bool:
-        """Whether the caller promises to confirm a grant. Clients of 0.5.0 never do."""
+        """Whether the caller promises to acknowledge a delayed grant with `confirm_grant`.
+
+        Clients of release 0.5.0 never make this promise.
+        """
         return self.number >= PROMISING_ATTEMPT
 
     @property
@@ -96,7 +99,10 @@ class LeaseWork:
                     self._granted(attempt, event.payload[1])
 
     def on_session_lost(self) -> None:
-        """Forget the waits, whose events are lost. Grants stay with their leases."""
+        """Forget the waiting acquire calls, whose grant events can no longer arrive.
+
+        Locks that were already granted belong to their leases, and outlive the session.
+        """
         self._waiting.clear()
 
     def _step(self) -> None:
@@ -140,7 +146,9 @@ class LeaseWork:
 
     def _end(self, lease: SharedLease) -> None:
         how = self.rng.choice(("close_lease", "revoke_lease", "end_session"))
-        if how != "end_session":  # `end_session` waits for the holder's deadline
+        # `end_session` frees nothing before the holder's deadline, so the checker must not accept
+        # it as a reason for losing a lock early.
+        if how != "end_session":
             lease.revoked_at = min(lease.revoked_at, self.world.scheduler.now)
         if how == "close_lease":
             self._send(self._directory, how, (), lease.scope())
@@ -199,7 +207,7 @@ class LeaseWork:
         self.application._call(lock, "withdraw", (request,), lambda _: None)
 
     def _write(self, lease: SharedLease) -> None:
-        """Write the lease's key: alone, under a fence, or in a transaction."""
+        """Write the map key that the lease owns: plainly, fenced, or in a transaction."""
         keys, kind = self._target(KEYS.removeprefix(PREFIX), "map"), self.rng.random()
         args = str(lease.number), bytes(1 + self.world.options.padding), 0, -1, -1
         held = [one for one in self._attempts if one.token and one.target.known]

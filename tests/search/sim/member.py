@@ -1,7 +1,7 @@
 """A simulated server: its clock and disk and, while it is up, the product's `MemberLoop`.
 
-A turn is scheduled when input arrives or a timer is due. Its messages leave before its writes
-begin, and a crash can strike between any two of these steps.
+A turn is one iteration of that loop, scheduled when input arrives or a timer is due. It sends its
+messages, and then the disk writes and syncs. A crash can strike between any two of these steps.
 """
 
 from __future__ import annotations
@@ -69,7 +69,9 @@ class Member:
         self.life = 0
         """The number of starts so far. Callbacks compare it to detect a restart."""
         self.boots = 0
-        """The number of power cuts on this host. Counted only in runs with leases."""
+        """The number of power cuts, from which the host's boot ID is derived. Counted only if
+        `options.lease_rate` is nonzero.
+        """
         self.jumped_s = 0.0
         """The total time by which reboots have advanced this server's clock."""
         self.wall_offset_s = 1.7e9
@@ -84,7 +86,7 @@ class Member:
         """Whether the next start runs the new release. See `releases.py`."""
         self._runs_old_release = False
         self.away_until = 0.0
-        """The server does not restart before this time, unless healing has begun."""
+        """The server does not restart before this time, unless the run's fault phase has ended."""
         self.config: NodeConfig
         self.identity: Identity | None = None
         """The initial identity of the data directory, or None for an initial member."""
@@ -178,7 +180,10 @@ class Member:
         return known is None or known.peer_address == self.config.member().peer_address
 
     def finds(self, other: Member) -> bool:
-        """Return whether this server knows `other`'s address. True in runs without handshakes."""
+        """Return whether this server knows `other`'s current peer address.
+
+        Always True unless `options.greets` is set, because servers move only in those runs.
+        """
         if not self.world.options.greets:
             return True
         places = {one.peer_address for one in self.raft.configuration.members.values()}
@@ -217,7 +222,10 @@ class Member:
         self.world.trace.count("upgrades" if is_new else "rollbacks")
 
     def _replace_old_release(self, error: Exception) -> None:
-        """Upgrade the old release, as the error advises. On any other release, raise the error."""
+        """Install the new release after the old one has rejected the log, as an operator would.
+
+        If the server is not running the old release, `error` is unexpected, and is raised.
+        """
         if not self._runs_old_release:
             raise error
         self.world.trace.add("too old", self.name, str(error))
@@ -289,7 +297,8 @@ class Member:
     def _new_identity(self) -> Identity:
         directory_id = b"directory%7d" % self.node_id
         registry = self.world.registry
-        # List the machines' calls only in upgrade runs: the list is larger than many runs' logs.
+        # Record the names of the state machines' operations only in upgrade runs, because that list
+        # is larger than the whole log of many runs.
         calls = known_by(registry)[1] if self.world.options.upgrade_rate else {}
         new = new_identity(self.config, directory_id, registry.levels, calls)
         if self.world.options.greets:
@@ -302,7 +311,7 @@ class Member:
         return self.world.newest_registry if self.has_new_release else self.world.registry
 
     def _registry(self) -> Registry:
-        """Return the state machines for this start, sometimes with a mended `Fragile`."""
+        """Return the state machines for this start, sometimes with a bug fix for `Fragile`."""
         world, mending, registry = self.world, self.world.options.mending, self.release
         if not mending or not world.faults or self._rng.random() >= mending:
             return registry
@@ -436,7 +445,7 @@ class Member:
         self.wake()
 
     def on_link_changed(self, node_id: NodeId, greeting: Mapping[str, Any] | None) -> None:
-        """A link to another member came up with this greeting, or was lost."""
+        """Queue a peer connection change. `greeting` is the handshake's data, or None on a loss."""
         self.loop.link_changes.append((node_id, greeting))
         self.wake()
 
@@ -494,7 +503,7 @@ class Member:
         self.wake()
 
     def send(self, node_id: NodeId, data: bytes) -> None:
-        """Send a frame to another member. This and the next three methods serve the replica."""
+        """Send a frame to another member, on behalf of the replica."""
         self._sent = True
         link = self.links.get(node_id)
         if link is not None:  # a retired member has no link
@@ -525,7 +534,8 @@ class Member:
             return
         not_a_member = self.replica.lifecycle.not_a_member
         if not_a_member is not None and self.world.options.greets:
-            # In runs without handshakes, a removed member keeps running so that it can rejoin.
+            # Stop a removed member only in runs with the identity handshake. In other runs it keeps
+            # running, so that it can be added again.
             self.world.sent_away(self, not_a_member)
             return
         if self.loop.stop_by is not None and self.loop.may_stop(self.local_now()):

@@ -31,7 +31,10 @@ NEAR = 20
 
 
 class SeekableRandom(random.Random):
-    """A generator that can seek, so that a fault draws the same values if others are removed."""
+    """A random generator that can jump to any position in its stream.
+
+    A replayed fault thus draws the same values even if the shrinker has removed earlier faults.
+    """
 
     def __init__(self, source: random.Random) -> None:
         self._beginning = source.getstate()
@@ -188,7 +191,8 @@ class Nemesis:
         self.rng.shuffle(ids)
         voting = self.rng.randint(1, len(ids))
         others = len(ids) if self.world.options.greets else self.rng.randint(0, 2)
-        # Members are removed only in runs without handshakes, where they can rejoin.
+        # The identity handshake stops a removed member from rejoining, so remove members only in
+        # runs without it. Otherwise all non-voters become learners.
         self._change_to(ids[:voting], ids[voting : voting + others])
 
     def stranger(self) -> None:
@@ -234,8 +238,10 @@ class Nemesis:
     def _change_to(self, voters: list[NodeId], learners: list[NodeId]) -> None:
         """Ask the leader for a membership change, unless it would change nothing.
 
-        A needless entry would lengthen the log that lagging members must fetch. Those members
-        become learners first, because as voters they would delay commits.
+        A needless entry would lengthen the log that lagging members must fetch. Requested voters
+        that lag become learners instead, because they would delay commits. Returning members whose
+        release is too old are left out. Nothing happens if there is no running leader, if all
+        requested voters lag, or if the leader rejects the change.
         """
         leader = self.world.leader()
         if leader is None or leader.is_paused:
@@ -323,8 +329,8 @@ class Nemesis:
     def fail_disk(self) -> None:
         """Fail an upcoming write or sync on a server.
 
-        The server must stop, except that a full disk during a compaction only aborts the
-        compaction.
+        If the log is affected, the server must stop. It can survive a full disk in some background
+        work: a compaction, for example, is only aborted.
         """
         member = self._victim()
         if member is not None:
@@ -406,7 +412,10 @@ class Nemesis:
         self.world.network.unblock(number)
 
     def delay_network(self) -> None:
-        """Lengthen all round trips for seconds, up to twice what the default timeouts cover."""
+        """Add 20, 60 or 150 ms to the one-way latency, for 3 to 12 seconds.
+
+        The default timeouts are meant to tolerate 60 ms.
+        """
         delay_s, duration_s = self.rng.choice((0.02, 0.06, 0.15)), self.rng.uniform(3.0, 12.0)
         self.world.trace.add("delay", delay_s, duration_s)
         self.world.network.add_delay(delay_s, duration_s)
@@ -419,13 +428,13 @@ class Nemesis:
             self.rng.choice(member.connections).breaks()
 
     def silence_connections(self) -> None:
-        """Silence a few connections, half of them, or all."""
+        """Make about a tenth, about half, or all of the connections silently drop their data."""
         share = self.rng.choice((0.1, 0.5, 1.0))
         connections = [one for member in self.world.up for one in member.connections]
         self.silence([one for one in connections if self.rng.random() < share])
 
     def silence(self, connections: list[PeerLink | Connection]) -> None:
-        """Silence these connections permanently. Healing does not restore them."""
+        """Make these connections silently drop all data, even after the fault phase has ended."""
         self.world.trace.count("connections silenced", len(connections))
         self.world.trace.add("silence", len(connections))
         for connection in connections:

@@ -47,9 +47,11 @@ class Network:
         self.trace = trace
         self.rng = rng
         self.calm = False
-        """Set at healing, to stop all loss, duplication, reordering and long delays."""
+        """Set when the fault phase ends, to stop random loss, duplication, reordering and
+        delays.
+        """
         self.changes = 0
-        """How often ways were blocked, opened or delayed."""
+        """The number of times that a partition or an added delay has begun or ended."""
         self._added_delays_s: list[float] = []
         self.passages: list[Passage] | None = None
         """Every delivered or lost message. None unless the run is being drawn."""
@@ -105,12 +107,12 @@ class Network:
         return self._number
 
     def unblock(self, number: int) -> None:
-        """Lift one block, if it is not lifted yet."""
+        """End the partition for which `block` returned `number`, unless it has already ended."""
         if self._blocks.pop(number, None) is not None:
             self._refresh()
 
     def heal(self) -> None:
-        """Lift all blocks."""
+        """End all partitions."""
         self._blocks.clear()
         self._refresh()
 
@@ -135,7 +137,9 @@ class Network:
         """Send a message that may be lost, duplicated or reordered."""
         options, rng = self.options, self.rng
         way, now = (sender, receiver), self.scheduler.now
-        if self.calm:  # fixed latency, because each reordered command would be delayed by a second
+        # After the fault phase, use a fixed latency to keep messages in order. Each reordered
+        # command would otherwise be delayed by a second.
+        if self.calm:
             self.scheduler.after(options.latency_s, self._arrive, way, now, data, deliver)
             return
         if rng.random() < options.drop:

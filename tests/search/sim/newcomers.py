@@ -76,8 +76,9 @@ class Newcomers:
     def is_old_release_refused(self) -> bool:
         """Try to join with the old release, and return whether that was rejected as too old.
 
-        Returns False until a leader has applied the new machine version. Random disk losses reach
-        this case too rarely.
+        Returns False until a leader has applied the new state machine version. Raises `Violation`
+        if the join is accepted. Upgrade runs make this attempt explicitly, because the random
+        replacement of servers reaches the case too rarely.
         """
         world, leader = self.world, self.world.leader()
         if leader is None or Till.type_name not in leader.multiplexer.levels:

@@ -75,7 +75,10 @@ class HostFiles(MemoryFiles):
 
 
 class HostDisk(SimDisk):
-    """Drives the product's `UnsyncedTail` as `DiskDriver` does."""
+    """A disk that skips the sync for lock commands when the product's `UnsyncedTail` allows it.
+
+    It stands in for the product's `DiskDriver`.
+    """
 
     def __init__(self, member, rng):
         super().__init__(member, rng)
@@ -137,7 +140,11 @@ class HostDisk(SimDisk):
 
 
 class HostMember(Member):
-    """Usually starts as a background server, and sometimes as a server that syncs every write."""
+    """The only server of a one-host run.
+
+    On nine starts in ten it may leave lock commands unsynced, as a `shared://` server does. On the
+    others it syncs every write.
+    """
 
     def _new_identity(self):
         level = self.world.level
@@ -230,7 +237,11 @@ class LockUser(Application):
 
 
 class OneHost(Simulation):
-    """A run with its own faults and checks: the cluster's checks allow no entry to be lost."""
+    """A run of one `shared://` server, with clients on the same host.
+
+    It has its own faults and checkers. This server may lose committed lock commands that it has not
+    synced, which the checkers for clusters would report as a violation.
+    """
 
     application_type = LockUser
 
@@ -239,7 +250,10 @@ class OneHost(Simulation):
         self.receipts = {}
         self.level = 5 if rng.random() < 0.05 else max(RELEASES)
         self.old_client = rng.choice(("", "", "", "c0"))
-        """The name of a client that, like older releases, holds no receipt; "" for none."""
+        """The name of a client that acts like an older release, or "" for none. It holds no
+        receipt, by which a restarted server could detect that a running client has seen lost
+        entries. Its commands must therefore always be synced.
+        """
         self.lease_rate = rng.choice((0.0, 0.5))
         self.trace.counts.update(dict.fromkeys((*COUNTED, "batches synced after a loss"), 0))
         self.checks = Checks(self, [*self._onlookers, *CHECKERS])
@@ -316,7 +330,7 @@ class OneHost(Simulation):
             self.server.crash(power_cut=False)
 
     def _go_idle(self):
-        """Do what the writer's thread does after a second without writes."""
+        """Sync the log and mark it as synced, as the real log writer does after an idle second."""
         disk = self.server.disk
         try:
             disk.store.sync()

@@ -76,7 +76,9 @@ class Options:
     clients: int = 3
     duration_s: float = 10.0
     one_host: bool = False
-    """See `one_host.py`. All of its faults together occur at `crash_rate`."""
+    """Whether to simulate one `shared://` server instead of a cluster (see `one_host.py`).
+    `crash_rate` is then the combined rate of all kinds of fault.
+    """
 
     # the network
     datagrams: bool = False
@@ -131,7 +133,7 @@ class Options:
     disk_bytes: int = 0
     """The capacity of the smallest disk for the whole run; 0: unlimited. See `small_disks.py`."""
     disk_spread: float = 0.0
-    """Each disk exceeds `disk_bytes` by between zero and this multiple of `disk_bytes`."""
+    """Each disk's capacity lies between `disk_bytes` and `disk_bytes * (1 + disk_spread)`."""
     encrypts: bool = False
     """Disks are encrypted; where servers compact, keys are rotated as well."""
 
@@ -160,7 +162,7 @@ class Options:
     # responses
     frame_bytes: int = 256 << 10
     """The size at which a frame of results or events is full. `scale.py` derives other limits from
-    it, such as each client's share of a turn.
+    it, such as how much of one client's input a server handles in one iteration of its loop.
     """
     full_bytes: int = 1 << 20
     """A connection with more unsent bytes than this counts as full, which pauses its output."""
@@ -184,17 +186,24 @@ class Options:
 
     # machines that fail
     fault_rate: float = 0.0
-    """Each client's rate of commands to `Fragile` machines."""
+    """Each client's commands per second to `Fragile`, a state machine that fails on request."""
     mending: float = 0.0
-    """The fraction of restarts after which `Fragile` no longer fails at old entries."""
+    """The fraction of restarts that simulate a bug fix: the deliberately faulty state machine
+    `Fragile` then no longer fails at old entries.
+    """
     replays_first: bool = False
-    """Servers apply their log before their first turn, as those with custom machines do."""
+    """Whether a starting server replays its previously applied entries before it handles any input,
+    as servers with custom state machines do.
+    """
     replay_s: float = 0.0
-    """The `compaction_replay_s` setting. If it is nonzero, servers keep restore points as on a real
-    disk, and a single server also finishes a compaction when it starts or stops.
+    """The `compaction_replay_s` setting: the estimated time to replay the log at which a server
+    compacts early. If it is nonzero, servers keep restore points as on a real disk, and a single
+    server also finishes a compaction when it starts or stops.
     """
     life_s: float = 0.0
-    """On one host, each server is stopped or killed after at most this long."""
+    """In one-host runs, the server is stopped or killed at most this long after each start. Zero
+    disables this.
+    """
 
     primitive_rate: float = 0.0
     """Each client's rate of random commands from `every_primitive.py`."""
@@ -235,7 +244,9 @@ class Options:
         return self.clock_spread <= 0.045
 
     def raft(self) -> RaftConfig:
-        if self.disk_bytes:  # scaled down like the disk reserve, which must hold one window
+        # Small disks have a small reserve of free space, which must hold all replication data in
+        # flight. Scale the replication window down to match.
+        if self.disk_bytes:
             return RaftConfig(append_bytes_max=4 << 10, window_bytes=16 << 10)
         if not self.small_limits:
             return RaftConfig()
@@ -350,7 +361,11 @@ class Options:
         return attrs.evolve(changed.over_streams(), mix_up_rate=round(rate, 3))
 
     def _with_small_disks(self) -> Options:
-        """Drop the faults that fake a full disk, and the limits that would starve bulk data."""
+        """Give the servers small disks of fixed capacity, which `small_disks.py` fills.
+
+        Injected disk failures and shortages are disabled, so that only real usage fills a disk.
+        Lowered limits are disabled too, because they would throttle the bulk writes.
+        """
         rng = random.Random(f"folkmoot small disks {self.seed}")
         return attrs.evolve(
             self,
@@ -386,7 +401,11 @@ class Options:
         )
 
     def _on_one_host(self) -> Options:
-        """A short run that keeps only the settings of the disk and the limits."""
+        """Return a short run of one `shared://` server.
+
+        The seed, the loop's delay, `small_limits` and the basic storage options are kept. All other
+        options are drawn again or reset.
+        """
         rng = random.Random(f"folkmoot one host {self.seed}")
         kept = "seed inline_sync sync_s loop_s compacts encrypts segment_bytes small_limits"
         return Options(

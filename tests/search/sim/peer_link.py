@@ -45,7 +45,7 @@ class PeerLink:
         self.stream: Stream | None = None
         self.is_full = False
         self._receipts: Stream
-        """The opposite direction of `stream`."""
+        """The opposite direction of `stream`, on which the target acknowledges received data."""
         self._receipt_at = 0.0
         """When the target next confirms arriving bytes, on its own clock."""
         self._monitor: LinkMonitor
@@ -147,7 +147,10 @@ class PeerLink:
         _when_running(target, partial(target.on_peer_hello, source.node_id))
 
     def _greet(self) -> Mapping[str, Any] | None:
-        """Run the handshake. Return the target's details, or None if the link may not be used."""
+        """Run the handshake. Return the target's details, or None if the link may not be used.
+
+        Unless `options.greets` is set, identities are not checked, and the handshake always passes.
+        """
         source, target = self.source, self.target
         if not self.network.options.greets:
             return target.multiplexer.directory.machines()

@@ -19,7 +19,7 @@ DURATION_MAX_S = 15.0
 
 
 def silence_everything(world: Simulation, victim: Member) -> None:
-    """All connections go silent. New ones work."""
+    """Make all existing connections silently drop their data. New connections still work."""
     world.nemesis.silence([one for member in world.up for one in member.connections])
 
 
@@ -40,7 +40,7 @@ def pause(world: Simulation, victim: Member) -> None:
 
 
 def end_quietly(world: Simulation) -> None:
-    """Inject a fault into a settled cluster, and wait for `CommitsSoon` and `ServedSoon`."""
+    """Inject one lasting fault, and check that the cluster still commits and serves its clients."""
     rng, scheduler = world.random("quiet ending"), world.scheduler
     victim = rng.choice([world.leader(), None]) or rng.choice(world.up)
     strike = silence_everything
@@ -53,5 +53,6 @@ def end_quietly(world: Simulation) -> None:
         client.application.probe()
     began, served = scheduler.now, world.checker(ServedSoon)
     scheduler.run(began + DURATION_MAX_S, lambda: served.applied_at > began)
-    # Give clients that are still searching a turn, in which `ServedSoon` checks them.
+    # `ServedSoon` checks a client only when the client's loop runs. Continue until that has
+    # happened for any client that is still looking for a server.
     scheduler.run(scheduler.now + 2 * ATTEMPT_S)

@@ -23,7 +23,7 @@ class Till(Machine):
 
     @command
     def sell(self, context: Context) -> int:
-        """Return the price."""
+        """Add one sale to the total, and return its price."""
         context.accept()
         self.total += self._price(context)
         return self._price(context)

@@ -51,7 +51,8 @@ def scaled(options: Options) -> Iterator[None]:
         (snapshot_receiver, "CHUNK_BYTES", options.block_bytes),
     ]
     if not options.disk_bytes:
-        # Nothing waits for space on an unlimited disk, and its log would never overtake a transfer.
+        # On unlimited disks, offer a snapshot again sooner, since the leader need not shrink it
+        # first. Also keep no extra log for a transfer, so that trimming sometimes overtakes one.
         values += [(snapshot_sender, "REST_S", 0.5), (disk, "TRANSFER_LOG_RATIO", 0)]
     with contextlib.ExitStack() as stack:
         for module, name, value in values:

@@ -76,8 +76,9 @@ class Timer:
         self._act = act
         self._due = NEVER
         self._pending = [NEVER]
-        """The times at which the scheduler will call `_fire`, in descending order. The later calls
-        are reused after an early wake-up, which is far more common than a timeout.
+        """The times at which the scheduler will call `_fire`, in descending order. Moving the timer
+        earlier leaves the later calls scheduled. They are reused when it is postponed again, which
+        is far more common than reaching a timeout.
         """
 
     def set(self, when: float) -> None:
@@ -108,7 +109,7 @@ class Clock:
         return self._local + (self._scheduler.now - self._true) * self.rate
 
     def true(self, local: float) -> float:
-        """Convert a time on this clock to true time, rounded up so that no timer fires early."""
+        """Convert a time on this clock to scheduler time, rounded up so no timer fires early."""
         if local == NEVER:
             return NEVER
         return self._true + (local - self._local) / self.rate + 1e-9

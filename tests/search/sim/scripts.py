@@ -99,7 +99,7 @@ def answers_much_later_than_questions(world: Simulation) -> None:
 
 
 def reads_beside_a_silent_majority(world: Simulation) -> None:
-    """Briefly isolate the leader, so that more read rounds are pending than Raft accepts."""
+    """Briefly isolate the leader, so that its unconfirmed reads pile up to Raft's limit."""
 
     def cut() -> None:
         leader, followers = parts(world)
@@ -251,7 +251,11 @@ def compactions_that_lack_space(world: Simulation) -> None:
 
 
 def promotion_by_a_silenced_leader(world: Simulation) -> None:
-    """Two members become learners. The leader that is asked to promote them reaches nobody."""
+    """Demote two members to learners, and later make the leader's connections drop all data.
+
+    The second step comes just before the fault phase ends. The leader is then asked to promote the
+    learners again, but cannot replicate that change.
+    """
 
     def demote() -> None:
         leader, followers = parts(world)

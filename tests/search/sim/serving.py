@@ -19,7 +19,7 @@ BUSY = Options(
 
 
 def cut_off_from_the_members(world: Simulation) -> None:
-    """All clients reach the leader, which reaches no other server."""
+    """Partition the leader from the other servers, but not from the clients."""
     leader, others = parts(world)
     world.network.block(way for one in others for way in both(leader, one))
 

@@ -60,17 +60,21 @@ REGISTRY = Registry.of([*BUILTIN_MACHINES, Fragile])
 OLD_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, Till])
 NEW_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, NewTill])
 REST_TIMEOUTS = 10
-"""The base time limit for each stage of recovery after healing, in election timeouts."""
+"""The base time limit for each stage of recovery after the last fault, in election timeouts."""
 FOUNDING_S = 5.0
 """Extra time for recovery in runs whose members may still have to bootstrap the cluster."""
 TRANSFER_S = 20.0
 """Extra time for recovery in runs in which a server may need a snapshot transfer."""
 ENTRY_S = 0.05
-"""Extra time for each entry that a server lacks, because some runs send them almost singly."""
+"""Extra catch-up time for each entry that a server lacks. Runs with small limits replicate only a
+few entries in each round trip.
+"""
 COMPACTED_S = 40.0
 """The base time limit for finishing all compactions and trimming the logs."""
 STEPS_PER_ENTRY = 0.5
-"""Extra compaction steps allowed for each uncompacted entry. A step may handle as few as two."""
+"""Compaction steps for each uncompacted entry, used to extend the time limit for compacting. A step
+may handle as few as two entries.
+"""
 
 
 @attrs.frozen
@@ -224,7 +228,8 @@ class Simulation:
             self.trace.count("servers sent away")
             self.strangers.leave(member)
         elif member.replica.lifecycle.founding is not None and self.strangers.may_be_heard:
-            # A stranger told this bootstrapping server that it had lost its data. Restart it.
+            # A server that is no real member made this bootstrapping server believe that it had
+            # lost its data. That is expected, so restart it.
             self.trace.count("new servers misled")
             member.crash(power_cut=False)
         else:
@@ -278,7 +283,11 @@ class Simulation:
         return self
 
     def _heal(self) -> None:
-        """Stop the nemesis, undo its faults except silenced connections, and drain the clients."""
+        """End the fault phase: undo the faults, and make the clients finish their work.
+
+        Connections that silently drop data stay that way. In upgrade runs, servers that still have
+        the old release restart with the new one.
+        """
         self.trace.add("healing")
         self.is_healing = self.nemesis.is_over = self.network.calm = True
         self.network.heal()
@@ -340,8 +349,8 @@ class Simulation:
         """Require all servers to reach the same applied index.
 
         If keep-alives are as frequent as heartbeats, followers learn of each commit only with the
-        next entry, and always trail. They must then apply the current last entry within
-        `timeout_s`.
+        next entry, and always trail. So if the indexes are never equal within `patience_s`, it is
+        enough that all servers apply the current last entry within a further `timeout_s`.
         """
         if self._in_sync() or self.scheduler.run(self.scheduler.now + patience_s, self._in_sync):
             return
@@ -432,7 +441,11 @@ class Simulation:
         )
 
     def judge(self, tail: int = 60) -> Outcome:
-        """Run to the end with scaled constants and nonce checks. Wrap any error in `Failure`."""
+        """Run to the end, and wrap any error in `Failure`.
+
+        Unlike `run`, this lowers the product's constants (see `scale.py`), and checks that no
+        encryption nonce is used twice.
+        """
         try:
             with scaled(self.options), watched_nonces():
                 return self.run().outcome()

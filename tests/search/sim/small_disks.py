@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 STEP_S = 0.04
 PATIENCE_S = 60.0
-"""The limit for each stage. On a low disk, compactions and snapshot offers recur every 10 s."""
+"""The time limit for each stage of `DiskWorkload.finish`. It is long because a server that is low
+on disk space retries compactions and snapshot transfers only every 10 s.
+"""
 GROUPS = 8
 """The data is spread over this many lists and key prefixes, so that deletes are scattered."""
 
@@ -51,11 +53,15 @@ class DiskWorkload:
         self._world.scheduler.after(1.0, self._step)
 
     def finish(self) -> None:
-        """Run the checked cycle on the healed cluster."""
+        """After the fault phase, fill the disks and delete the data again.
+
+        Writes must then resume, and lagging members must catch up.
+        """
         world = self._world
         self._require(self._fill(), "Liveness: the disk never becomes low")
         self._require(self._delete_missing(), "Liveness: deletes are not answered")
-        # A snapshot must fit beside the old data, which may fill a smaller disk.
+        # If the disks differ in size, delete all the data. A lagging member must store a received
+        # snapshot beside its old data, which may already fill a smaller disk.
         kept = 0 if world.options.disk_spread else 1
         self._require(self._delete(range(kept, GROUPS)), "WritesResume: deletes do not succeed")
         self._require(self._write(), "WritesResume: writes are still refused")
@@ -115,7 +121,10 @@ class DiskWorkload:
         return "bulk", "map", "set", (f"{group}/{self._written}", value)
 
     def _fill(self) -> Steps:
-        """Add data until it is rejected for two seconds. A log trim may end a shorter shortage."""
+        """Add data until writes have been rejected for lack of space for about two seconds.
+
+        A shorter shortage may end by itself, when the log is trimmed.
+        """
         refusals = 0
         while refusals < 5:
             yield [self._addition(), self._addition()]
@@ -138,7 +147,10 @@ class DiskWorkload:
             yield from self._retry(("bulk", "map", "delete_prefix", (f"{group}/",)))
 
     def _retry(self, command: Command) -> Steps:
-        """Retry a delete while its resource exists. A low disk would reject creating it."""
+        """Retry a deleting command until it succeeds, but only while its resource exists.
+
+        The command would create a missing resource, which a server that is low on space rejects.
+        """
         while not self._world.up or self._world.some_member().multiplexer.directory.named(
             command[0]
         ):

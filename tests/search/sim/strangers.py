@@ -30,7 +30,11 @@ HEARD_S = 1.0
 
 
 class Strangers:
-    """Moves members, and runs at most one stranger or blank server at a time, in `present`."""
+    """Changes members' addresses, and starts servers that wrongly claim to be members.
+
+    Such a server belongs to another cluster (a stranger), or has an empty disk (a blank server). At
+    most one runs at a time, and `present` holds it.
+    """
 
     def __init__(self, world: Simulation, rng: Random) -> None:
         self.world = world
@@ -43,19 +47,25 @@ class Strangers:
     # -- servers of another cluster ------------------------------------------------------------
 
     def come(self) -> None:
-        """Start a stranger at a member's address for a while, unless one is already present."""
+        """Run a server of another cluster at a member's address for a while.
+
+        Does nothing if a server that poses as a member is already running.
+        """
         if self.present is None:
             node_id = NodeId(self.rng.randint(1, self.world.options.nodes))
             self._start(node_id, "stranger", lambda member: _founded_elsewhere(self.world, member))
             self.world.scheduler.after(self.rng.uniform(0.1, 3.0), self.leave, self.present)
 
     def end(self) -> None:
-        """Remove a stranger at healing. A blank server stays until it is rejected or times out."""
+        """Remove the server of another cluster, if any, because the fault phase has ended.
+
+        A member that restarted on an empty disk stays until it is rejected or times out.
+        """
         if self._then is None:
             self.leave(self.present)
 
     def leave(self, member: Member | None) -> None:
-        """Retire the stranger or blank server, and point the links back at the real member."""
+        """Stop a server that poses as a member, and reconnect its peers to the real one, if any."""
         if member is None or member is not self.present:
             return
         self.present, self._left_at = None, self.world.scheduler.now
@@ -74,11 +84,14 @@ class Strangers:
 
     @property
     def may_be_heard(self) -> bool:
-        """Whether members may still act on messages from a stranger or a blank server."""
+        """Whether members may still act on messages from a server that posed as a member."""
         return self.present is not None or self.world.scheduler.now < self._left_at + HEARD_S
 
     def resumed(self, paused_at: float) -> None:
-        """Extend `may_be_heard` if a resumed server may have queued a stranger's messages."""
+        """Extend `may_be_heard` when a server resumes after a pause that began at `paused_at`.
+
+        It may only now handle queued messages from a server that posed as a member.
+        """
         if paused_at < self._left_at + HEARD_S:
             self._left_at = self.world.scheduler.now
 

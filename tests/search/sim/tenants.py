@@ -30,14 +30,16 @@ TENANT_RATE = 5.0
 
 
 class Operator(Application):
-    """Does the usual work, and changes the policy."""
+    """Runs the main workload with admin rights, and changes access rules and quotas at random."""
 
     def start(self) -> None:
         super().start()
         self._change("set_rules", OPERATOR, "", ["admin"], True)
         self._change("set_rules", ALL_TENANTS, "shop", ["write", "lock"], True)
         self._change("enforce_rules", True)
-        if self.rng.random() < 0.5:  # set early: only a tenant's rare restart hits this quota
+        # A tenant reaches its session quota only by restarting, which is rare, so set the quota at
+        # the start.
+        if self.rng.random() < 0.5:
             self._change("set_quota", TENANTS[0], {"sessions": 2})
         options = self.client.world.options
         self.repeat(options.policy_rate / options.clients, self._change_something)
@@ -96,4 +98,4 @@ class Tenant(Application):
         return self.rng.choice(KEYS), value.encode()
 
     def _fenced_write(self, claim: Claim) -> None:
-        """Write nothing, because `OneHolder` would mistake a denial for a rejected fence."""
+        """Skip the write: the `OneHolder` checker would take denied access for a stale token."""

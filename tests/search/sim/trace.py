@@ -203,7 +203,9 @@ WITH_LEASES = (
 )
 """Additional coverage counters for runs with leases."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
-"""Count how often the checks with exemptions applied. Each must do so in half the cluster runs."""
+"""Counters of how often each availability check reached a verdict, instead of being skipped. A
+campaign of many seeds fails unless each is nonzero in at least half of its cluster runs.
+"""
 
 
 class Trace:

@@ -1,4 +1,4 @@
-"""A start with a typing error in a machine, tried on a copy of a cleanly stopped member's disk."""
+"""Tests restarting with a newly broken state machine, on a copy of a stopped member's disk."""
 
 import random
 from collections import deque
@@ -22,7 +22,11 @@ class Mistyped(Fragile):
 
 
 def start_with_a_typo(member):
-    """The start must be refused, or reach the state at which the member stopped."""
+    """Replay a copy of the member's log with a state machine that raises `NameError`.
+
+    The start must be refused, or reach the index at which the member stopped. It must not write to
+    the log, or let the new error break a resource at an entry that was already applied.
+    """
     stopped = member.multiplexer
     store = open_copy(member.disk.files, member.config.storage)
     if store.applied.last_index != stopped.index:  # a disk fault interrupted the graceful stop

@@ -15,7 +15,11 @@ PROGRAM = sys.executable, "-m", "folkmoot"
 
 
 def run(url: str, line: str, code: int = 0, **environment: str) -> str:
-    """Run a command in this process for speed, or in a child if it would affect the process."""
+    """Run a CLI command, check that it exits with `code`, and return its stdout and stderr.
+
+    For speed, it runs in this process, unless it could affect the process: `server`, `bench`,
+    `watch`, `export` and commands with `--` run in a child.
+    """
     words = ["--url", url, *line.split()]
     with pytest.MonkeyPatch.context() as patch:
         for name, value in environment.items():

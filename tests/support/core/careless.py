@@ -15,8 +15,9 @@ from folkmoot.core.errors import CommandError, ConditionFailed, UsageError
 from folkmoot.core.state.machine import Context, Machine, RestoreContext, Retention, command, query
 
 Slip = Callable[[Any, Any, int], Any]
-"""(machine, context, a foreign index, token or session ID) -> result. The machine must have `items`
-(key -> log index) and `callers` (session IDs).
+"""A deliberate misuse of the state machine API. It takes the machine, its context, and a number
+that the machine does not own, such as a log index or session ID. The machine must have `items` (key
+-> log index) and `callers` (session IDs).
 """
 
 
@@ -34,7 +35,7 @@ class Untold(Exception):
 
 
 class Unread(CommandError):
-    """A refusal whose data cannot be read."""
+    """A command error whose `data` attribute raises when it is read."""
 
     @property
     def data(self) -> Any:
@@ -76,7 +77,7 @@ def _tell(kind: Any, payload: Any = None, *, keep: bool = False) -> Slip:
 
 
 def _assign(name: str, value: Any) -> Slip:
-    """Return a slip that overwrites an attribute of the context, and then uses the context."""
+    """Return a function that overwrites an attribute of the context, and then uses the context."""
 
     def slip(machine: Any, context: Context, other: int) -> None:
         setattr(context, name, value)
@@ -86,7 +87,10 @@ def _assign(name: str, value: Any) -> Slip:
 
 
 def _schedule(time: int) -> Slip:
-    """Return a slip that sets an extreme deadline, and clears it as it cannot be restored."""
+    """Return a function that sets a deadline at an extreme time.
+
+    It clears the deadline again, because the machine would not recreate it after a restore.
+    """
 
     def slip(machine: Any, context: Context, other: int) -> None:
         context.set_deadline("far", time)
@@ -163,7 +167,7 @@ ANSWERED: dict[str, Slip] = {
 }
 FAULTS = {**RAISED, **OWNED, **{f"tell {name}": slip for name, slip in TOLD.items()}, **SCHEDULED}
 FAULTS.update({**WORKED, **NOTED})
-"""Slips that break the resource, in whichever method they occur."""
+"""Misuses of the state machine API that break the resource, in whichever method they occur."""
 HARMLESS: dict[str, Slip] = {
     "assign an index": _assign("index", 1 << 40),
     "assign a low index": _assign("index", 1),
@@ -180,17 +184,19 @@ HARMLESS: dict[str, Slip] = {
     "refuse": _raise(ConditionFailed("no")),
     "refuse with what cannot be read": _raise(Unread("no")),
 }
-"""Slips that affect only the machine itself. The "refuse" slips are faults outside a command."""
+"""Misuses of the state machine API that do not break the resource. The exception is the two
+"refuse" entries, which do break it if they occur outside a command.
+"""
 
 
 SLIPS = {**FAULTS, **HARMLESS, **ANSWERED}
 
 
 class NoContext:
-    """Stands in for a stale context until the machine has stored one.
+    """A placeholder for the expired context that `Careless` keeps from its last `put`.
 
-    It must fail at the same point as a stale context, or a restarted server would report a
-    different fault.
+    A restored machine has no such context. The placeholder must fail at the same point as an
+    expired context, or a restarted server would report a different fault from the others.
     """
 
     index = time = session = 0
@@ -203,7 +209,9 @@ class NoContext:
 
 
 class Careless(Machine):
-    """Stores keys as retained items with deadlines, and performs slips now or later.
+    """Stores expiring keys, and misuses the state machine API on request.
+
+    Each misuse is a "slip" from `SLIPS`, and occurs at once or in a later callback.
 
     - `later` maps a method's name to the slip for its next call, and that slip's argument.
     """
@@ -222,7 +230,7 @@ class Careless(Machine):
 
     @command
     def put(self, context: Context, key: str) -> int:
-        """Retain an item for the key, and supersede the key's previous item."""
+        """Store a key for 300 ms. Retain this log entry for it, in place of its previous one."""
         self.context = context
         self.callers.add(context.session)
         context.retain()
@@ -238,12 +246,12 @@ class Careless(Machine):
 
     @command
     def slip_later(self, context: Context, method: str, how: str, other: int) -> None:
-        """Schedule a slip for the next call of `method`."""
+        """Make the next call of `method` perform the misuse `SLIPS[how]`."""
         self.later[method] = how, other
 
     @query
     def look(self, context: Any, how: str) -> Any:
-        """Perform a slip with the stale context of the last `put`."""
+        """Perform the misuse `SLIPS[how]` with the expired context of the last `put`."""
         return self._do(how, self.context, 0)
 
     def on_deadline(self, context: Context, key: str) -> None:
@@ -262,7 +270,10 @@ class Careless(Machine):
         return self._slip("holds_grant", self.context)
 
     def idle(self) -> Any:
-        """Perform a scheduled slip. With none left, claim to be idle even while owning items."""
+        """Perform any misuse that is scheduled for `idle`.
+
+        Once no misuse is scheduled for any method, claim to be idle even if keys are stored.
+        """
         return self._slip("idle", self.context) or not self.later
 
     def _slip(self, method: str, context: Context) -> Any:
@@ -271,7 +282,9 @@ class Careless(Machine):
 
     def _do(self, how: str, context: Context, other: int) -> Any:
         if how in OWNED and other in self.items.values():
-            raise KeyError(other)  # superseding the machine's own item would not be a fault
+            # `other` happens to be one of this machine's entries, which it may supersede. The
+            # caller expects a fault, so raise one directly.
+            raise KeyError(other)
         return SLIPS[how](self, context, other)
 
     def snapshot(self) -> Any:

@@ -1,4 +1,4 @@
-"""Clusters of `Members` on small disks, with a client that goes through admission."""
+"""In-memory clusters on small disks, and a client whose writes face the free-space check."""
 
 import itertools
 
@@ -44,7 +44,7 @@ def status(member):
 
 
 class Writer(Client):
-    """Sends one frame at a time, and returns the error's message or None."""
+    """A client that awaits each frame's response. Its writes return an error message or None."""
 
     def __init__(self, world, node_id=1):
         super().__init__(world, node_id, opens=False)

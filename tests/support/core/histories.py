@@ -123,7 +123,7 @@ class Server:
 
 @attrs.define
 class Then:
-    """One encoded batch, with the reference server's results, state and deadlines after it."""
+    """One encoded batch, and the results, state and deadlines that applying it must produce."""
 
     data: bytes
     applied: Applied
@@ -142,7 +142,7 @@ class History:
         self.time = 0
         self.thens: list[Then] = []
         self.firsts: dict[int, int] = {1: 0}
-        """First index of a batch -> its place in `thens`."""
+        """First log index of a batch -> its position in `thens`, the list of recorded batches."""
         self.servers = [Server(Multiplexer(REGISTRY, LIMITS), SnapshotTwin())]
         self.mux = self.servers[0].mux
         self.kinds = self.random.sample([kind.type_name for kind in MACHINES], 3)
@@ -165,7 +165,8 @@ class History:
         """Apply a batch on all servers, and compare them."""
         data = encode_batch(1, self.mux.index + 1, self.time, groups).data
         batch = decode_batch(data)
-        # As a server does, save records before the batch, and sometimes run out of time.
+        # If a snapshot is in progress, a real server first saves the records that the batch will
+        # change, as far as its time allows. Do so for every second batch, with or without time.
         if self.thens and len(self.thens) % 2:
             self.mux.save_before(batch, lambda: len(data) % 3 == 0)
         applied = self.mux.apply(batch)
@@ -181,7 +182,7 @@ class History:
         del self.numbers[:-40]
 
     def restart(self, server: Server) -> None:
-        """Restore another server from the snapshot of this one, and let it catch up."""
+        """Restore a new server from the snapshot of `server`, and replay the later batches."""
         mux = restore(server.source(), REGISTRY, LIMITS)
         place = self.firsts[mux.index + 1]
         then = self.thens[place - 1]
@@ -196,7 +197,7 @@ class History:
     # -- making entries
 
     def group(self) -> Group:
-        """Make entries of one kind."""
+        """Draw a random group of log entries, such as commands, keep-alives or a session's end."""
         random, sessions = self.random, list(self.mux.sessions)
         one = random.choice(sessions).id if sessions and random.random() < 0.97 else 77
         match random.randrange(20):
@@ -220,7 +221,7 @@ class History:
                 return self.commands(one)
 
     def marks(self, session_id: int) -> list[int]:
-        """Draw plausible acknowledgements for a session: [low-water sequence, event index]."""
+        """Draw what a client acknowledges: [sequence of its last result, index of last event]."""
         session = self.mux.sessions.get(session_id)
         if session is None:
             return [0, 0]
@@ -241,7 +242,7 @@ class History:
         return Group(Kind.COMMANDS, len(operations), body)
 
     def operation(self) -> list[Any]:
-        """Make one command: mostly of a resource, by its id or by its name."""
+        """Draw a command to a resource, by ID or by name, or sometimes a delete or close of one."""
         random = self.random
         resources = list(self.mux.directory.resources.values())
         chance = random.random()

@@ -1,4 +1,4 @@
-"""The feature levels and machine calls that a server reports when it asks to join."""
+"""The versions and state machine operations that a server reports when it asks to join."""
 
 from __future__ import annotations
 

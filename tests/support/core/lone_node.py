@@ -61,7 +61,7 @@ class LoneNode(Node):
         self.replica.raft.propose([entry], self._now())
 
     def refuse_commands(self):
-        """Close every session's window, so that the command gate answers with `Overloaded`."""
+        """Allow zero commands in flight, so that the server rejects all with `Overloaded`."""
         self.replica.gate._limits = limits = copy(self.config.limits)
         object.__setattr__(limits, "session_window", 0)
 
@@ -69,7 +69,7 @@ class LoneNode(Node):
         self.replica.gate._limits = self.config.limits
 
     def cut(self):
-        """Reset every client's connection. Frames that were held are lost."""
+        """Reset all client connections. Frames delayed by `hold` or `hold_requests` are lost."""
         for connection in list(self.connections):
             connection.link.abort("cut by the test")
 
@@ -77,7 +77,7 @@ class LoneNode(Node):
         for listener in list(self.transport._listeners):
             await listener.aclose()
 
-    # These need a `MemoryNetwork`.
+    # The following methods work only if the node runs on a `MemoryNetwork`.
 
     def hold(self):
         """Keep the node's frames from reaching the connected clients, until `release`."""

@@ -1,4 +1,7 @@
-"""Finds the source that applies log entries, and compares facts about it with golden files."""
+"""Finds the modules that apply log entries, and compares their behaviour with golden files.
+
+The files record the modules' message texts and work charges, which must match on all servers.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,15 @@ from tests import ROOT
 
 GOLDEN = ROOT / "tests/data/golden"
 APART = {"Batch", "FrameReader", "Journal", "LimitsConfig", "MemberTypes", "admitted"}
-"""Modules that define these are not replicated, or have formats and settings pinned elsewhere."""
+"""`applying` skips the modules that define these names. They do not affect the replicated state, or
+other tests check that their formats and settings stay the same.
+"""
 UNREPLICATED = ("lazy_attrs", "loggers", "replay_cost")
-"""Modules on which only speed and logging depend."""
+"""Modules that `applying` skips, because they do not affect the results of log entries."""
 RECOVERY = frozenset({"Freeze", "Restore", "encode_findings"})
-"""Modules that define these apply no entries, but name the calls in stored faults."""
+"""By default, `applying` skips the modules that define these names, because they apply no log
+entries. They do supply the method names that are stored in records of state machine faults.
+"""
 
 
 @cache
@@ -29,7 +36,11 @@ def _parse(name: str) -> ast.Module:
 
 
 def applying(without: frozenset[str] = RECOVERY) -> dict[str, ast.Module]:
-    """Return the modules that the multiplexer and the machines import, directly or not."""
+    """Return the modules that the multiplexer and the machines import, directly or not.
+
+    Only Folkmoot's own modules count. The search stops at those that `APART`, `UNREPLICATED` or
+    `without` exclude.
+    """
     found: dict[str, ast.Module] = {}
     waiting = [kind.__module__ for kind in (Multiplexer, *BUILTIN_MACHINES)]
     while waiting:
@@ -57,7 +68,10 @@ def recorded(file: str) -> list[str]:
 def check(
     file: str, found: list[str], advice: str, *, rewrite: bool, pinned: Iterable[str] | None = None
 ) -> None:
-    """Fail if a line is missing or new. `rewrite` records new lines, but never drops one."""
+    """Fail unless `found` has the same lines as a golden file, or as `pinned` if that is given.
+
+    With `rewrite`, new lines are saved to the file instead. A missing line always fails.
+    """
     before, now = Counter(recorded(file) if pinned is None else pinned), Counter(found)
     gone, new = [f"- {one}" for one in before - now], [f"+ {one}" for one in now - before]
     assert not gone, "\n".join([f"Lines of {GOLDEN / file} no longer hold.", advice, *gone, *new])

@@ -44,7 +44,7 @@ class Scratch(Machine):
             raise ConfigError(f"scratch is configured by start, not by {unknown}")
         self.total: int = config.get("start", 0)
         self.items: list[Any] = []
-        self.queue: list[list[int]] = []  # [session, token]; the first holds
+        self.queue: list[list[int]] = []  # each is [session, token]; the first has the grant
         self.watchers: dict[int, None] = {}
         self.waiting_deadlines = 0
 
@@ -244,7 +244,11 @@ class Log:
         assert self.mux.digest() == before, "the restored state's digest differs"
 
     def replay(self, registry: Registry | None = None) -> Multiplexer:
-        """Replay the log on a new multiplexer. With `registry`, it is given the known faults."""
+        """Replay the log on a new multiplexer, and return it.
+
+        With `registry`, it runs those state machines, and is told at which entries the original
+        ones failed.
+        """
         mux = Multiplexer(registry or self.registry, self.limits)
         if registry is not None:
             mux.add_known_faults(self.faults)
@@ -285,10 +289,15 @@ class Client:
         self.low_water = 0
         self.event_index = 0
         self.is_taken_elsewhere = False
-        """Whether to skip admission, as if a server with more machine types had done it."""
+        """Whether to skip the checks that a server makes before it proposes a command, as if a
+        server with more state machine types had accepted the command.
+        """
 
     def group(self, *operations: Any, first: int | None = None) -> Group:
-        """Build and admit a group of commands, numbered from `first` or from the next sequence."""
+        """Encode commands as log entries, numbered from `first` or the next sequence number.
+
+        Unless `is_taken_elsewhere` is set, they go through a server's usual checks of new commands.
+        """
         if first is None:
             first = self.sequence + 1
             self.sequence += len(operations)
@@ -328,7 +337,10 @@ class Client:
         return self.log.batch(encode_close(self.id))
 
     def events(self, after: int = 0) -> list[list[Any]]:
-        """Return the pending events as [index, previous, resource, kind, payload]."""
+        """Return the unacknowledged events after log index `after`.
+
+        Each is [index, index of the session's preceding events, resource ID, kind, payload].
+        """
         session = self.log.mux.sessions.get(self.id)
         assert session is not None, f"session {self.id} is gone"
         return [

@@ -28,7 +28,10 @@ class Loaded(Random):
 
 
 def addresses_of(given: str = "a", share: float = 1.0, **settings: Any) -> Addresses:
-    """Each letter is an address. By default every random wait is the longest."""
+    """Return a client's address list, with one address for each letter of `given`.
+
+    Its random generator always returns `share`. The default makes every backoff the longest.
+    """
     rng = Loaded()
     rng.share = share
     return Addresses(list(given), ClientConfig(**settings), rng)

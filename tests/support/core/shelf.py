@@ -24,7 +24,11 @@ from folkmoot.core.state.machine import (
 
 @attrs.define
 class Thing:
-    """A key's value, its retained item (`index`, `ordinal`), and the index of any later `touch`."""
+    """A key's value and expiry, and the log entries from which they are restored.
+
+    `index` is the entry that stored the value, and `ordinal` is the key's position in that entry.
+    `touch` is the index of the latest `touch` command, or 0.
+    """
 
     value: Any
     index: int
@@ -67,7 +71,7 @@ class Shelf(Machine):
 
     @command
     def put_many(self, context: Context, pairs: list[Any]) -> int:
-        """Put all in order; a key may come twice."""
+        """Store the pairs in order, and return the total number of keys. A key may repeat."""
         if pairs:
             context.retain(len(pairs))
         for ordinal, (key, value) in enumerate(pairs):

@@ -30,7 +30,7 @@ BLOCK = 5
 
 @attrs.define
 class Entry:
-    """One command of the log. `args` is trimmed as the command's items are superseded."""
+    """One command of the log. Snapshots drop the parts of `args` that a restore no longer needs."""
 
     time: int
     session: int
@@ -96,18 +96,18 @@ class SnapshotTwin:
             )
 
     def records(self) -> Iterator[tuple[int, int, bytes]]:
-        """Yield the records (see `SnapshotSource`)."""
+        """Yield the snapshot's records as (kind, ID, data), sorted by kind and ID."""
         for kind, number in sorted(self.kept):
             yield kind, number, self.kept[kind, number]
 
     def items(self) -> Iterator[Items]:
-        """Yield the live entries (see `SnapshotSource`)."""
+        """Yield the log entries that a restore still needs, in log order and in small blocks."""
         indexes = sorted(self.live)
         for at in range(0, len(indexes), BLOCK):
             yield self._block(indexes[at : at + BLOCK])
 
     def ordinals(self, index: int) -> Sequence[int]:
-        """Return the ordinals of an entry's live items."""
+        """Return the positions, within one entry, of the items that have not been superseded."""
         return sorted(self.live[index])
 
     def _block(self, indexes: Sequence[int]) -> Items:
@@ -162,7 +162,7 @@ def expected_records(mux: Multiplexer) -> dict[RecordKey, bytes]:
 
 
 def finish(freeze: Freeze) -> Frozen:
-    """Serialise what is pending, a record at a time, and return the result."""
+    """Serialize a snapshot's remaining records one at a time, and return the frozen state."""
     while not freeze.step(1):
         pass
     return freeze.result()

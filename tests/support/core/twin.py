@@ -32,7 +32,9 @@ class TwinSession:
     """Unacknowledged events: [index, previous, [[event, resource ID or 0 if undroppable], ...]]."""
     last: int = 0
     lost: list[int] = attrs.field(factory=list)
-    """Resources whose events were dropped, and for which the session is still owed a resync."""
+    """Resources whose events were dropped in an overflow. The session has yet to get the "resync"
+    event that reports each loss.
+    """
 
 
 @attrs.define(eq=False)
@@ -66,7 +68,9 @@ class Twin:
         self.overflowed: dict[int, set[int]] = {}
         self.ended: list[list[Any]] = []
         self.leaving: dict[int, TwinSession] = {}
-        """Sessions that were ended early. They keep their grants until their timeout passes."""
+        """Sessions that were ended for too many unread events. They keep their grants until their
+        timeout passes, because their clients may still rely on them.
+        """
         self.is_first = False
         """Whether the next entry begins a batch."""
 
@@ -166,13 +170,14 @@ class Twin:
                 self._tell(session_id)
 
     def settle(self) -> None:
-        """End an entry: handle overflowed sessions, and remove unused idle resources."""
+        """Finish an entry: handle overflowed event queues, and remove unused idle resources."""
         while self.overflowed:
             for session_id in sorted(self.overflowed):
                 discarded = self.overflowed.get(session_id)
                 if discarded or (discarded is not None and self.over(self.sessions[session_id])):
                     self._cut(session_id)
-                self.overflowed.pop(session_id, None)  # also if it is back under the limit
+                # Clear the overflow mark, even if no events had to be dropped.
+                self.overflowed.pop(session_id, None)
         for resource_id, resource in sorted(self.resources.items()):
             if not resource.sessions and resource.machine.idle():
                 self._remove(resource_id)
@@ -358,7 +363,7 @@ class Twin:
             self.end(session_id, "expired", early=True)
 
     def _tell(self, session_id: int) -> None:
-        """Publish the resyncs that a session is owed, while its queue is at most half full."""
+        """Report dropped events with "resync" events, while the queue is at most half full."""
         session = self.sessions[session_id]
         while session.lost and not self.over(session, times=2):
             self.resource = session.lost[0]

@@ -44,7 +44,7 @@ class Api(httpx.AsyncClient):
 
     @asynccontextmanager
     async def events(self, path, after=""):
-        """Yield a function that returns the next (name, data, ID)."""
+        """Open a server-sent event stream. Yield a function that reads one (name, data, ID)."""
         async with self.stream("GET", path, headers={"Last-Event-ID": after}) as response:
             assert response.status_code == 200, await response.aread()
             lines = response.aiter_lines()

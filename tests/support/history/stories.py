@@ -44,7 +44,11 @@ def lines_of(story: str) -> Iterator[dict[str, Any]]:
 
 
 def told(story: str, wrong_at: int | None = None) -> str:
-    """Convert a story to JSON lines, with the wrong alternative of the `CHOICE` at `wrong_at`."""
+    """Convert a history in this module's short notation to JSON lines.
+
+    The notation offers pairs of a correct and a wrong alternative (see `CHOICE`). The correct one
+    is used, except in the pair that starts at character offset `wrong_at`.
+    """
     chosen = CHOICE.sub(lambda choice: choice[2 if choice.start() == wrong_at else 1], story)
     return "".join(json.dumps(line) + "\n" for line in lines_of(chosen))
 

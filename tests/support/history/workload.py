@@ -63,7 +63,8 @@ class Worker:
         number = self.random.choice(self.numbers)
         if self.random.random() < 0.25:
             name, args = self.random.choice(reads(self.kind, self.random, number))
-            is_stale = name == "read" and self.random.random() < 0.5  # as subscribers do
+            # Topic subscribers read with sequential consistency, so half of these reads do too.
+            is_stale = name == "read" and self.random.random() < 0.5
             level = Consistency.SEQUENTIAL if is_stale else Consistency.LINEARIZABLE
             await resource.query(name, *args, consistency=level)
             return
@@ -88,7 +89,11 @@ class Worker:
 
 
 def record(path: Path, kind: str, seed: int, *, faults: bool = True, steps: int = 80) -> None:
-    """Record four workers. With an odd seed, an unrecorded worker uses the resource first."""
+    """Record the history of four random clients in `path`.
+
+    With an odd seed, an unrecorded client uses the resource first. With `faults`, one client is
+    killed, another loses its session, and the leader restarts.
+    """
 
     async def run(simulation: Simulation) -> None:
         random = simulation.random

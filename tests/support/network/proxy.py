@@ -51,7 +51,9 @@ def round_robin(ports):
 
 @contextmanager
 def relay(*addresses, reply_bytes_per_s=None):
-    """Yield an address that leads to `addresses` in turn, and an event that makes it drop all data.
+    """Run a TCP relay that forwards each new connection to the next of `addresses`.
+
+    Yields the relay's address, and an event. While the event is set, the relay drops all data.
 
     There are no health checks: a dead target closes the client's connection.
     """
@@ -77,7 +79,9 @@ def relay(*addresses, reply_bytes_per_s=None):
                 requests.join()
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
-        server.daemon_threads = True  # exit must not block an event loop that has connections open
+        # Do not wait for open connections on exit. That would block the caller's event loop, which
+        # may be the one that has to close them.
+        server.daemon_threads = True
         server.socket.listen(128)
         threading.Thread(target=server.serve_forever, args=[0.05]).start()
         try:

@@ -119,5 +119,5 @@ async def holders(url, count, prefix="job"):
         for number in range(count):
             cluster = await stack.enter_async_context(folkmoot.open(url))
             grants.append(await cluster.lock(f"{prefix}-{number}").acquire(timeout=30))
-            await anyio.sleep(2 / count)  # spreads the heartbeats
+            await anyio.sleep(2 / count)  # stagger the clients' keep-alives
         yield lambda: sum(not grant.held for grant in grants)

@@ -35,7 +35,7 @@ class Literals:
 
 
 async def in_one_tick(*calls):
-    """Start the coroutines in order, and return their results."""
+    """Run the coroutines concurrently, started in order. Return each result or `FolkmootError`."""
     results, pending = [None] * len(calls), enumerate(calls)
 
     async def run():

@@ -1,4 +1,4 @@
-"""Use each primitive once, as its table describes."""
+"""Run each primitive's typical-use scenario from `tests/support/tables`."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ class FakeCall:
 
 
 class FakeResource:
-    """One session's view of a machine; several of them may share a harness."""
+    """A fake resource handle for one session. Handles that share a harness share its machine."""
 
     def __init__(self, harness: Harness, session: int = 1, name: str = "fake") -> None:
         self.harness = harness
@@ -92,14 +92,14 @@ class FakeResource:
         session = self.session
         self.issued.append(name_of(operation, "command"))
         self.meanwhile()
-        if session != self.session:  # lost before it was sent
+        if session != self.session:  # the session ended before the command was sent
             await checkpoint()
             raise SessionExpired("the session ended before this was sent")
         answer = self.harness.command(session, name_of(operation, "command"), *args)
         self.deliver()
         self.meanwhile()
         await checkpoint()
-        if session != self.session:  # lost before the answer came
+        if session != self.session:  # the session ended before the result arrived
             raise OutcomeUnknown("the session ended before the answer came")
         return answer
 

@@ -10,7 +10,10 @@ from folkmoot.testing import simulate
 
 
 def simulated(test):
-    """Run `test(simulation, a, b, **parameters)` with two clusters of one simulated process."""
+    """Run `test(simulation, a, b, **parameters)` in a simulation.
+
+    `a` and `b` are two clients of the same cluster, in one simulated process.
+    """
 
     @functools.wraps(test)
     def run(**parameters):

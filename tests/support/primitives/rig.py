@@ -25,10 +25,12 @@ TURNS = 80
 """More turns of the event loop than any exchange in these tests needs."""
 
 TIMEOUT_S = 600.0
-"""Long enough that no keep-alive is sent during a test. Tests count log entries."""
+"""The session timeout. It is so long that no keep-alive disturbs tests that count log entries."""
 
 _KEPT: list[ResourceHandle] = []
-"""The resources of the current test. Dropping one would release its claims, and so hide a leak."""
+"""Keeps the current test's resource handles alive. Dropping a handle would release its locks, which
+would hide a missing release in the code under test.
+"""
 
 
 def kept(resource: ResourceHandle) -> ResourceHandle:
@@ -63,7 +65,8 @@ class Cluster:
 
     def expire(self, client: Client) -> None:
         """End a client's session on the server, which notifies the client."""
-        # A real expiry would advance the clock, which affects other sessions too.
+        # Close the session instead of expiring it. An expiry requires advancing the clock, which
+        # would affect other sessions too.
         self.server.end_session(client.session_id, "closed")
 
     def lose_session(self, client=0):
@@ -79,7 +82,7 @@ class Cluster:
 
 
 async def holder_and_waiters(any_lock: Lock) -> tuple[str | None, list[str]]:
-    """Name the clients that hold and wait."""
+    """Return the client name of the lock's holder, or None, and the names of its waiters."""
     view = await any_lock.describe()
     holder = view.holder.client if view.holder else None
     return holder, [waiter.client for waiter in view.waiters]

@@ -41,14 +41,17 @@ def check_spoken(node: Node, peer: NodeId, message: Message) -> None:
 
 
 def check_same_on_disk(node: Node, index: int) -> None:
-    """The log that consensus sees and the one on the disk are the same up to `index`."""
+    """Check that Raft's log and the disk agree on the term at `index`, unless it was trimmed."""
     log, disk = node.raft.log, node.disk
     if index >= max(log.start_index, disk.start.index):
         assert disk.term_at(index) == log.term_at(index), (node.node_id, index, disk.start)
 
 
 def check_node(network: Network, node: Node) -> None:
-    """§3.2: election safety, leader completeness; and that nothing outruns the disk."""
+    """Check election safety, leader completeness and the overlap of quorums (§3.2, §4.3).
+
+    Also check that the node treats as durable, and applies, only entries that its disk has.
+    """
     raft = node.raft
     if raft.role is Role.LEADER:
         if raft.term not in network.leaders:
@@ -105,7 +108,7 @@ def check_logs(disks: Sequence[Disk]) -> None:
 
 def _check_pair(a: dict[int, Batch], b: dict[int, Batch]) -> None:
     same = [i for i in a.keys() & b.keys() if a[i].term == b[i].term]
-    # Where one log starts later than the other there is nothing to compare.
+    # Compare only the range that neither log has trimmed.
     first = max(min(a, default=0), min(b, default=0))
     for i in (a.keys() | b.keys()) if same else ():
         if first <= i <= max(same):

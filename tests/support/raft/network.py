@@ -65,7 +65,7 @@ class Node:
     applied: list[str] = attrs.field(factory=list)
     applied_index: int = 0
     reads: dict[int, int | None] = attrs.field(factory=dict)
-    """Token -> index, None for a read that was lost."""
+    """Read request's token -> its confirmed read index, or None if Raft gave the request up."""
 
     def unapplied(self, last_index: int) -> list[Batch]:
         """The batches up to `last_index` that are not applied."""
@@ -181,7 +181,10 @@ class Network:
         self.tick(node_id)
 
     def elect_with_held_disk(self, node_id: int) -> None:
-        """Let `node_id` win although its disk is held; its first appends stay on the wire."""
+        """Elect a node whose writes wait for the test, by completing only those of its campaign.
+
+        Its first `Append` messages are left undelivered.
+        """
         self.now = max(self.now, self[node_id].deadline())
         self.tick(node_id)
         while self[node_id].role is not Role.LEADER:
@@ -260,7 +263,10 @@ class Network:
     # -- the snapshot ------------------------------------------------------------------
 
     def compact(self, node_id: int, start: int | None = None) -> None:
-        """Snapshot the applied state, and trim the log up to it or to the batch end `start`."""
+        """Snapshot the applied state, and trim the log up to `start` (default: all applied).
+
+        `start` must be the last index of a batch.
+        """
         node = self.nodes[node_id]
         log, index = node.raft.log, node.applied_index
         point = LogPoint(index, log.term_at(index), log.log_time_at(index))
@@ -299,7 +305,7 @@ class Network:
     # -- the wire ------------------------------------------------------------------------------
 
     def take(self, sender: int | None = None, receiver: int | None = None) -> list[Envelope]:
-        """Take messages off the wire, to be lost, or put back by the test."""
+        """Remove and return the matching messages in flight. The test may deliver them later."""
         wanted = [
             e for e in self.wire if sender in (None, e.sender) and receiver in (None, e.receiver)
         ]

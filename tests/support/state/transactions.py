@@ -98,7 +98,10 @@ class Mended(Stock):
 
 
 def together(client: Client, *operations: list[Any]) -> list[Any]:
-    """Run a transaction. Return the result or [code, message, data] of its marker and commands."""
+    """Run a transaction, and return each command's result or its error as [code, message, data].
+
+    The first element belongs to the `together` command that opens the transaction.
+    """
     client.low_water = client.sequence
     marker = [0, "together", [len(operations)]]
     (results,) = client.send(marker, *operations)

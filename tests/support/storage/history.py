@@ -38,7 +38,7 @@ def trim(resource: int, name: str, args: list[Any], ordinals: Any) -> tuple[str,
 
 @attrs.define(eq=False)
 class History:
-    """Generates log entries, and tracks which of those up to `index` are live."""
+    """Generates random key writes, and tracks which log entries a snapshot must still keep."""
 
     rng: Random
     keys: int = 12
@@ -49,14 +49,14 @@ class History:
     time: int = 0
     ledger: Ledger = attrs.field(factory=Ledger)
     owners: dict[tuple[int, str], tuple[int, int]] = attrs.field(factory=dict)
-    """(resource, key) -> (index, ordinal)"""
+    """(resource ID, key) -> (index of the entry that last wrote the key, its position there)."""
     entries: dict[int, Entry] = attrs.field(factory=dict)
     names: dict[str, int] = attrs.field(factory=dict)
     changed: dict[tuple[int, int], bytes | None] = attrs.field(factory=dict)
     records: dict[tuple[int, int], bytes] = attrs.field(factory=dict)
 
     def batch(self, *, value_bytes: int = 0) -> Batch:
-        """Make the next batch: one or two frames of commands, perhaps other entries between."""
+        """Make the next batch: one or two groups of commands, each sometimes after a tick."""
         groups: list[Group] = []
         first = self.index + 1
         self.time += self.rng.choice((0, 1, 50))
@@ -129,7 +129,7 @@ class History:
             self.entries[index] = (*entry[:5], left)
 
     def drop(self, name: str, resource: int) -> None:
-        """Delete a resource. The ledger records only its ID, and not its items."""
+        """Delete a resource. Compaction is told only its ID, and must drop its entries itself."""
         del self.names[name]
         self.ledger.deleted.append(resource)
         for owned in [one for one in self.owners if one[0] == resource]:
@@ -176,7 +176,7 @@ class History:
             self.changed |= records
 
     def expected(self) -> Contents:
-        """Return the records and the living entries, in order."""
+        """Return the records and log entries that a snapshot taken now must contain, in order."""
         records = [(*key, data) for key, data in sorted(self.records.items())]
         return records, [self.entries[index] for index in sorted(self.entries)]
 
@@ -211,7 +211,7 @@ def _needed(entry: Entry) -> tuple[Any, ...]:
 
 
 class Compactor:
-    """A history that is written to a log and compacted."""
+    """Writes random batches to a real `LogStore`, and compacts it on request."""
 
     def __init__(self, store: LogStore, rng: Random, **options: Any) -> None:
         self.store = store

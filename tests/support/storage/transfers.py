@@ -22,7 +22,7 @@ from tests.support.storage.history import Compactor, Contents, contents, equal, 
 def begun(
     seed: int, files: Files | None = None, config: StorageConfig = SMALL, **options: Any
 ) -> Compactor:
-    """Return a history with an empty log, on a disk."""
+    """Return a `Compactor` with an empty log in term 1, on `files` or a new in-memory disk."""
     store = open_log(files or MemoryFiles(), config)
     store.write([Write(1, HardState(1, None))])
     store.sync()
@@ -137,7 +137,7 @@ SOURCES: dict[int, Source] = {}
 
 
 def source() -> Source:
-    """Return a cached source, which callers must not modify."""
+    """Return a cached sending member and its snapshot, which callers must not modify."""
     if not SOURCES:
         with small_steps():
             SOURCES[0] = Source.made(11)

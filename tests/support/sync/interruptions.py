@@ -16,7 +16,7 @@ def started(function: Callable[[], object]) -> Future[object]:
     def run() -> None:
         try:
             future.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - for who waits
+        except BaseException as error:  # noqa: BLE001 - the future re-raises it
             future.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()

@@ -31,7 +31,9 @@ class Table:
     are a generator and a number from a recent result, such as a token.
     """
     frees: set[str]
-    """The commands that release something, and so are accepted while the disk is almost full."""
+    """The commands that a server must accept even while its disk is almost full. Most of them
+    release or delete something.
+    """
     filling: list[Operation]
     """Commands that each of many sessions issues to build up a large state. An argument may be a
     function of the session's number.
@@ -41,7 +43,7 @@ class Table:
     configs: list[dict[str, Any]] = attrs.field(factory=lambda: [{}])
     """Configurations to create the resource with. `filling` uses the last one."""
     acts: set[str] = attrs.field(factory=set)
-    """Commands that always change something."""
+    """Commands for which `idle` need not list a call that changes nothing."""
     use: Use | None = None
     """Takes two clients, and checks typical use. It runs on every kind of cluster."""
     wait: Callable[[Any], Coroutine[Any, Any, None]] | None = None

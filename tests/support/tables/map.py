@@ -47,7 +47,7 @@ def operations(random: Random, number: int) -> list[Operation]:
 
 
 def adoptable(random: Random, number: int) -> list[Operation]:
-    """Return the commands that a subclass has only if it adopts them."""
+    """Return random calls of the optional map commands, which a subclass must opt into."""
     key, value = random.choice(KEYS), random.choice([b"x", b"y"])
     version = random.choice([-1, -1, 0, number])
     return [
@@ -64,7 +64,11 @@ def table_of_kin(
     adopts: Set[str] = frozenset(),
     **changed: Any,
 ) -> Table:
-    """Make the table of a machine that is derived from the map's, and has `more` commands."""
+    """Return the test table for the map's state machine or a subclass of it.
+
+    `more` draws the subclass's own commands, and `adopts` names the optional map commands that it
+    supports. `changed` extends the table's `frees`, `idle` and `acts`.
+    """
 
     def all_operations(random: Random, number: int) -> list[Operation]:
         adopted = [one for one in adoptable(random, number) if one[0] in adopts] if adopts else []
@@ -81,12 +85,13 @@ def table_of_kin(
 
 
 def with_history(table: Table) -> Table:
-    """Add the settings of a map or sorted map."""
+    """Extend a map's test table with commands that configure its change history."""
     settings = [{"history": count} for count in (0, 1, 3, 40, 40, 100, -1)]
     choices = [*settings, {"history_bytes": 200}, {"history_bytes": None}]
 
     def all_operations(random: Random, number: int) -> list[Operation]:
-        changes = choices[number % len(choices)]  # a draw would change the runs of stored seeds
+        # Choose by `number`, because an extra random draw would change the runs of stored seeds.
+        changes = choices[number % len(choices)]
         return [*table.operations(random, number), ("folkmoot_configure", [changes])]
 
     return attrs.evolve(

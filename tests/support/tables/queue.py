@@ -1,6 +1,6 @@
 """The queue's part in the tests that go through all primitives."""
 
-# ruff: noqa: PT012  # what is raised here is raised by a statement with a body
+# ruff: noqa: PT012  # the expected errors come from `with` blocks, which span several lines
 
 from random import Random
 from typing import Any

@@ -33,7 +33,9 @@ if TYPE_CHECKING:
     from tests.search.sim.simulation import Simulation
 
 NOT_COUNTED = frozenset({"sequence_gap", "overloaded", "session_expired", "result_expired"})
-"""Error codes of commands that had no effect and did not consume a sequence number."""
+"""Error codes which show that this copy of a command had no effect, and consumed no sequence
+number.
+"""
 
 
 class Violation(AssertionError):
@@ -70,7 +72,11 @@ class Step:
     """Session ID -> the (index, events) that this batch published to the session."""
 
     def is_followed(self, resource_id: int, *kinds: str) -> bool:
-        """Return whether a resource exists, has one of these types, and gets no random commands."""
+        """Return whether a resource exists, has one of these types, and can be modelled.
+
+        Resources whose names start with `PREFIX` belong to other workloads, such as the random
+        commands of `every_primitive.py`. Models of the main workload must skip them.
+        """
         found = self.multiplexer.directory.resources.get(resource_id)
         return found is not None and found.type_name in kinds and not found.name.startswith(PREFIX)
 
@@ -114,13 +120,13 @@ class Checker:
         """Raft has returned these effects, and none has been performed yet."""
 
     def turned(self, member: Member) -> None:
-        """A server's turn is over."""
+        """A server has finished one iteration of its event loop."""
 
     def written(self, member: Member, write: Write) -> None:
         """A write has reached the files. Its hard state is durable, but its batches may not be."""
 
     def synced(self, member: Member) -> None:
-        """Everything written is durable."""
+        """A server has synced its log, so all that it has written to the log is durable."""
 
     def installing(self, member: Member, index: int, term: int) -> None:
         """Raft has replaced its log with a snapshot up to `index`. The disk has not changed yet."""
@@ -147,10 +153,10 @@ class Checker:
         """An application begins a read."""
 
     def read(self, client: SimClient, ask: Ask) -> None:
-        """A read has ended."""
+        """An application has received the result or error of a read."""
 
     def answered(self, client: SimClient, call: Call) -> None:
-        """A command has ended for its application."""
+        """An application has received the result or error of a command."""
 
     def lost(self, client: SimClient, call: Call) -> None:
         """A client has crashed with this command pending, so its outcome is unknown."""
@@ -159,7 +165,7 @@ class Checker:
         """An event was delivered to an application."""
 
     def client_turned(self, client: SimClient) -> None:
-        """A client's turn is over."""
+        """A client has finished one iteration of its event loop."""
 
     def granted(self, client: SimClient, target: Target, token: int) -> None:
         """An application believes that it holds a lock or leads from now on."""
@@ -174,10 +180,13 @@ class Checker:
         """The healed cluster has caught up, and this server has no compaction or transfer left."""
 
     def rested(self, member: Member) -> None:
-        """After `settled`, this server has compacted its whole log. Needs `options.compacts`."""
+        """This server has compacted its whole log at the end of the run.
+
+        Called after `settled`, and only if `options.compacts` is set.
+        """
 
     def finished(self) -> None:
-        """The run has ended."""
+        """The cluster has recovered from all faults. Only `quiet_ending.py` may still follow."""
 
 
 _HOOKS = [

@@ -1,4 +1,7 @@
-"""Checks of deadlock detection, lock choices and transactions, by brute force on the state."""
+"""Checks deadlock detection, waits for any one of several locks, and transactions.
+
+The checks inspect the replicated state after every batch.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from tests.search.sim.across import EITHER, SOLD
 from tests.search.sim.checks import Checker, Step
 
 Claim = Sequence[int]
-"""Resource id, request."""
+"""A request for a lock, as (resource ID, request number)."""
 
 
 def holder(state: Multiplexer, resource_id: int) -> Any:
@@ -37,7 +40,8 @@ def reaches(
                 continue
             machine: Any = state.directory.resources[resource_id].machine
             if not machine.has_claim(task.session, request):
-                continue  # the claim has ended, and `unblocked` follows in a later frame
+                # The task no longer waits for this lock, but its client has yet to report that.
+                continue
             claim = found.session, resource_id, found.request
             if claim in wanted:
                 return True
@@ -71,7 +75,10 @@ class NoCircles(Checker):
 class OneOfSeveral(Checker):
     rule = "of several requests of one choice one is granted"
     over: set[tuple[int, int]] = attrs.field(factory=set)
-    """Exempt choices, which clients have ended. After a rejected withdrawal, that is too early."""
+    """(session, choice number) of each choice that its client has ended. A choice is a group of
+    lock requests of which at most one may be granted. The check skips ended choices: if a
+    withdrawal is rejected, a client ends its choice while another request can still be granted.
+    """
 
     def step(self, step: Step) -> None:
         for done in step.done:

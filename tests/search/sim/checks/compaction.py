@@ -106,7 +106,8 @@ class PastIsWhole(Checker):
         for point in live_copy.restore_points(files)[:-1]:
             counts = self.world.trace.counts
             counts["restore points opened"] = counts.get("restore points opened", 0) + 1
-            # A copy has its own keyring, so that it draws no salts from the member's.
+            # Give the copy its own keyring. Sharing the member's would consume the run's random
+            # salts, so this check would change the run.
             copy = MemoryFiles(files.contents(), Keyring(files.keyring.keys))
             past = live_copy.open_from(copy, member.config.storage, point)
             if (past.compaction.index, past.last_index) != (point, store.last_index):
@@ -122,7 +123,10 @@ class DiskBounded(Checker):
         self._check_snapshot(member)
 
     def _check_log(self, member: Member) -> None:
-        """Check that the log holds only retained or uncompacted entries, in whole segments."""
+        """Check that the log is no larger than its retention and compaction settings allow.
+
+        The limit has some slack, because the log is trimmed only in whole segments.
+        """
         config, store = member.config.storage, member.disk.store
         segments = store._log.segments
         largest = max(config.segment_bytes, *(one.end for one in segments))

@@ -154,7 +154,7 @@ class StateMachineSafety(Checker):
 
 
 def _ends_after(book: Book, index: int) -> list[int]:
-    """Return the batch boundaries above `index`. They are few, so search from the end."""
+    """Return the last index of each batch after `index`. They are few, so search from the end."""
     found: list[int] = []
     for end in reversed(book.ends):
         if end <= index:
@@ -226,5 +226,6 @@ class Monotone(Checker):
         self.applied_index[key] = applied
 
     def died(self, member: Member) -> None:
-        # A crash may lose an unsynced term, which no message revealed (`PersistBeforeSpeaking`).
+        # A crash may lose an unsynced term, so compare later terms with the durable one. This is
+        # safe: `PersistBeforeSpeaking` checks that no message revealed the lost term.
         self.terms[member.name] = self.world.ledger.disks[member.name].term

@@ -96,7 +96,9 @@ class BelievedIsDurable(Checker):
     def ready(self, member: Member, ready: Ready) -> None:
         index = member.raft.state.effects.durable_index
         if index <= ready.commit_index:
-            return  # committed entries are the same before and after a snapshot install
+            # Skip committed indexes. A snapshot install may replace the log there, but it cannot
+            # change committed entries.
+            return
         ledger = self.world.ledger
         disk, entry = ledger.disks[member.name], ledger.logs[member.name].entries.get(index)
         if index > disk.durable_index or entry is None or entry != disk.book.entries.get(index):

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 
 Published = tuple[int, str, Any]
-"""index, kind, payload"""
+"""An event that was published to a session, as (log index, kind, payload)."""
 KEPT = frozenset({"grant", "timed_out", "ended", "revoked", "done", "deleted", "broken"})
-"""Events that are never dropped."""
+"""The kinds of event that must be delivered even if a session's event queue overflows."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -30,8 +30,9 @@ class EventsOnceInOrder(Checker):
     delivered: dict[int, int] = attrs.field(factory=dict)
     """Session -> the position in `published` after its last delivered event."""
     cut_index: dict[int, int] = attrs.field(factory=dict)
-    """Session -> the index of its last resync. Earlier events that are not in `KEPT` may have been
-    dropped (see core/state/sessions/events.py).
+    """Session -> the log index of its last "resync" event, which reports that its event queue
+    overflowed. Earlier events whose kinds are not in `KEPT` may have been dropped (see
+    core/state/sessions/events.py).
     """
     answered_index: dict[int, int] = attrs.field(factory=dict)
     """Session -> the highest log index of a command result that it has received."""
@@ -39,18 +40,19 @@ class EventsOnceInOrder(Checker):
     ended: set[int] = attrs.field(factory=set)
     """Sessions that have ended: they are still given their answers, but no more events."""
     droppable: dict[int, set[int]] = attrs.field(factory=dict)
-    """Session -> positions of events that an overflow may have dropped without a visible resync.
+    """Session -> positions in `published` of events that may be missing without a "resync" event.
 
-    This happens if the resource was deleted, which ends the watch; if it broke in the entry of the
-    resync, which is then rolled back; or if the resync waits for a batch with spare capacity.
+    When a session's event queue overflows, a "resync" event normally reports the loss. There is
+    none if the resource was deleted, which ends the watch; if its state machine failed in the same
+    entry, which rolls the event back; or while the event waits for a batch with spare capacity.
     """
     overheard: dict[int, dict[int, int]] = attrs.field(factory=dict)
-    """Session -> position -> resource, of a lease's events about resources that the session has not
-    opened. Its client ignores them.
+    """Session -> position in `published` -> resource ID, for events that the client may ignore. A
+    session that uses a lease also gets the lease's events about resources that it has not opened.
     """
     _opened: set[tuple[int, int]] = attrs.field(factory=set)
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
-    """(session, resource) -> positions of its events."""
+    """(session, resource ID) -> the positions of that resource's events in `published`."""
 
     def step(self, step: Step) -> None:
         self.ended.update(one.session_id for one in step.applied.ended)
@@ -100,7 +102,8 @@ class EventsOnceInOrder(Checker):
         """Return the position of the next event that matches `got` or may not be skipped."""
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         overheard = self.overheard.get(session, {})
-        # A target has no ID, so `of` is 0, if its session has ended in the same turn.
+        # `of` is the resource ID of the delivered event. It is 0, which matches any resource, if
+        # the client's session has just ended and the client has forgotten its resource IDs.
         while at < len(stream) and (stream[at] != got or of not in (0, overheard.get(at, of))):
             index, kind, _ = stream[at]
             may_be_gone = index < cut_index or at in self.droppable.get(session, ())
@@ -141,6 +144,6 @@ class EventsOnceInOrder(Checker):
 
 
 def _lacks_a_resync(step: Step) -> bool:
-    """Return whether a batch counted more resyncs than remain in its sessions' events."""
+    """Return whether a "resync" event that this batch published is in no session's queue."""
     left = (one for batches in step.events.values() for _, events in batches for one in events)
     return step.applied.resyncs > sum(unpack(one)[1] == "resync" for one in left)

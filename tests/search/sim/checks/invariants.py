@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from tests.search.sim.member import Member
 
 EACH = 241
-"""Turns between two checks. One check costs about as much as fifty turns."""
+"""Invariants are checked once in this many event-loop iterations, counted over all servers and
+clients. One check costs about as much as fifty iterations.
+"""
 
 
 @attrs.define(eq=False, slots=False)

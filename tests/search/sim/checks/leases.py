@@ -25,19 +25,26 @@ if TYPE_CHECKING:
 ROUNDING_MS = 1
 """Log time is in whole milliseconds."""
 GAP_MAX_MS = 1000
-"""While leases exist, a leader owes a new entry after this much log time without one."""
+"""While leases exist, an idle leader must propose an entry after this much log time, because only
+new entries advance the time by which leases expire.
+"""
 PROPOSED_S = 1.5
-"""The time allowed for proposing an owed entry. A leadership transfer delays all proposals."""
+"""How long a leader may take to propose an entry once one is needed to advance the leases' time.
+This allows for a leadership transfer, which delays all proposals.
+"""
 LEAVING_MAX = 200
-"""The number of batches for which an expired lease may remain, in runs with low bounds."""
+"""The number of batches for which an expired lease may remain if `options.low_bounds` is set, which
+spreads its cleanup over many batches. In other runs it must be removed at once.
+"""
 
 
 @attrs.define(eq=False, slots=False)
 class LeasesLast(Checker):
-    """Compares the remaining times reported to clients with each lease's end, in true time.
+    """Checks that each lease lasts for as long as the servers have told any client that it would.
 
-    A remaining time is assumed to elapse on the fastest clock that any server may have. A real
-    holder's deadline is earlier still, by the rest of its `drift_margin`.
+    Times are compared on the scheduler's clock. A reported remaining time is assumed to elapse on
+    the fastest clock that any server may have. A real holder stops relying on its lease earlier
+    still, by the rest of its `drift_margin`.
     """
 
     rule = "a lease lasts, and nobody else gets its grants, for as long as any client was promised"
@@ -45,7 +52,7 @@ class LeasesLast(Checker):
     lost: dict[int, tuple[float, str]] = attrs.field(factory=dict)
     """Lease -> the time and description of its first expiry or involuntary loss of a grant."""
     grants: dict[str, list[tuple[Attempt, float]]] = attrs.field(factory=dict)
-    """Resource -> the attempts that were granted, and when each learned of its grant."""
+    """Resource name -> the acquire calls that were granted, and when each learned of its grant."""
     released_at: dict[tuple[str, int], float] = attrs.field(factory=dict)
 
     def answered(self, client: SimClient, call: Call) -> None:
@@ -65,12 +72,12 @@ class LeasesLast(Checker):
                 self._lose(one.session_id, self.world.scheduler.now, f"expired at {one.index}")
 
     def releasing(self, attempt: Attempt) -> None:
-        """A client releases a grant, for all calls that share it."""
+        """Record when a grant's release was first requested. It may then pass to another lease."""
         key = attempt.target.name, attempt.token
         self.released_at.setdefault(key, self.world.scheduler.now)
 
     def lease_granted(self, attempt: Attempt) -> None:
-        """A call is told that its lease holds a lock or leads."""
+        """Record that a lease got a lock or leadership, and check that no other lost it early."""
         grants, now = self.grants.setdefault(attempt.target.name, []), self.world.scheduler.now
         is_repeated = any(other.token == attempt.token for other, _ in grants)
         self.world.trace.count("lease grants repeated" if is_repeated else "lease grants")
@@ -116,9 +123,11 @@ class LeasesEnd(Checker):
     overdue_for: dict[int, int] = attrs.field(factory=dict)
     """Lease -> the number of batches that it has survived since it was due to expire."""
     keys: set[int] = attrs.field(factory=set)
-    """The leases that have written their key."""
+    """The IDs of the leases that have written a key, which they own, to the map named `KEYS`."""
     idle_since: dict[str, tuple[int, float]] = attrs.field(factory=dict)
-    """Leader -> its last index, and since when it owes another entry."""
+    """Leader's name -> (its last log index, the time since which it should have proposed another
+    entry to advance the leases' time).
+    """
 
     def step(self, step: Step) -> None:
         if not self.world.options.lease_rate:
@@ -177,15 +186,20 @@ class LeasesEnd(Checker):
 
 @attrs.define(eq=False, slots=False)
 class AbsentWaitersLeave(Checker):
-    """Follows the claims on the locks and elections of `LeaseWork`, by their commands."""
+    """Checks that a lease's lock request is dropped once no caller is left to receive its grant.
+
+    Only requests whose callers all promised to confirm the grant may be dropped. The checker models
+    the locks and elections of `LeaseWork` from the applied commands.
+    """
 
     rule = (
         "a lease's claim that no caller has received ends with the last session that asked, if all "
         "promised to confirm; no other claim ends with a session"
     )
     askers: dict[tuple[int, int, int], set[int] | None] = attrs.field(factory=dict)
-    """(resource, lease, claim order) -> the sessions that keep the claim alive, or None if the
-    claim no longer depends on a session.
+    """(resource ID, lease ID, arrival order of the lease's lock request) -> the sessions whose
+    callers await the grant. The request must end with the last of them. None means that it outlives
+    its sessions: a caller has received the grant, or made no promise to confirm it.
     """
 
     def step(self, step: Step) -> None:

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 class Book:
-    """A model of one log: boundary -> (term, chain). Trimmed batches stay until a restart."""
+    """A model of one log: each batch's last index -> (term, checksum of the log up to there).
+
+    Batches that the real log has trimmed stay in the model until a restart or a snapshot install.
+    """
 
     __slots__ = ("ends", "entries", "start")
 
@@ -36,7 +39,10 @@ class Book:
             self.append(batch)
 
     def restart(self, start: int, entry: tuple[int, int]) -> None:
-        """Empty the log, so that it starts after index `start`, whose (term, chain) is `entry`."""
+        """Empty the log, so that it starts after index `start`.
+
+        `entry` is the term at that index, and the checksum of the log up to it.
+        """
         self.start = start
         self.ends: list[int] = []
         self.entries: dict[int, tuple[int, int]] = {start: entry}
@@ -46,9 +52,9 @@ class Book:
         return self.ends[-1] if self.ends else self.start
 
     def append(self, batch: Batch) -> int:
-        """Add a batch, and return the chain checksum at its last index."""
+        """Add a batch, and return the running checksum of the log up to its last index."""
         _, before = self.entries[self.last_index]
-        # The header holds a checksum of all the rest.
+        # Hashing the header is enough, because it includes a checksum of the batch's contents.
         chain = zlib.crc32(batch.data[: BATCH_HEADER.size], before)
         self.ends.append(batch.last_index)
         self.entries[batch.last_index] = (batch.term, chain)
@@ -84,7 +90,7 @@ class Disk:
 
 @attrs.define(eq=False, slots=False)
 class Ledger(Checker):
-    """Updates the models, and checks each recovery and snapshot install against them."""
+    """Models each server's log and disk, and checks recoveries and snapshot installs by them."""
 
     rule = (
         "what was synced is still there after a crash; what is there was written; only what is "
@@ -137,7 +143,8 @@ class Ledger(Checker):
                 f"server {member.name} installs a snapshot up to {index} of term {term}; "
                 f"committed there is {entry}"
             )
-        if self.logs[member.name].entries.get(index) == entry:  # figure 5.3
+        # A log that has the snapshot's last entry must be kept (Raft dissertation, figure 5.3).
+        if self.logs[member.name].entries.get(index) == entry:
             self.fail(f"server {member.name} gives up a log that has {index} for a snapshot of it")
         self.installs[member.name] = index
         self.logs[member.name].restart(index, entry)

@@ -25,7 +25,7 @@ class _Before(NamedTuple):
 
 
 def replay(state: Multiplexer, resource_id: int, since: int) -> list[Change] | None:
-    """Read every page of the changes after a revision."""
+    """Return a map's changes after revision `since`, or None if its history lacks some of them."""
     changes: list[Change] = []
     cursor = 0
     while page := state.query(0, [resource_id, "folkmoot_history", [since, False, cursor]], LOCAL):
@@ -39,7 +39,10 @@ def replay(state: Multiplexer, resource_id: int, since: int) -> list[Change] | N
 
 @attrs.define(eq=False, slots=False)
 class ReplaysAreWhole(Checker):
-    """Checks the first server to apply each batch. `OneDigest` shows that the others match."""
+    """Checks that a map's change history agrees with its contents and its live events.
+
+    Only the first server to apply each batch is checked. `OneDigest` shows that the others match.
+    """
 
     rule = "a replay has every change since its revision, and is refused only beyond the retention"
     before: _Before | None = None

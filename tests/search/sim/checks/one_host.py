@@ -1,4 +1,7 @@
-"""The checks of `one_host.py`: no client can tell that locks are not synced."""
+"""Checks for a `shared://` server, which answers some lock commands before syncing them to disk.
+
+No client may be able to observe that a crash has lost such a command.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 EXCLUSIVE = "lock", "election"
 LEAVING_MAX = 200
-"""Batches allowed for cleaning up after a session. With low bounds, each handles one resource."""
+"""The number of batches within which an ended session must have released everything, if
+`options.low_bounds` is set. In such runs, a batch may clean up only one resource.
+"""
 FENCES, ENDS, GRANTS = 0, 1, 2
 """Kinds of change, in the order in which `OneHolder` processes them within one entry."""
 
@@ -154,7 +156,8 @@ class OneHolder(Checker):
         holding.session, holding.request, holding.is_leaving = session, request, False
         holding.token = holding.last_token = token
         if (index, resource, session, request) in self.ended:
-            # A deadline granted the claim just before this entry's command withdrew it.
+            # A timer, such as the end of a lock delay, granted this request in the same entry whose
+            # command then withdrew it.
             holding.session = 0
 
     def _compare(self, multiplexer: Multiplexer, ended: set[int]) -> None:
@@ -167,7 +170,8 @@ class OneHolder(Checker):
                 token = grants.holder.token if grants.holder is not None else 0
                 is_unheard = grants.holder is not None and grants.holder.session in ended
                 if is_unheard and not holding.session and token > holding.last_token:
-                    # Granted earlier in the batch that ended its session, which dropped the event.
+                    # The holder's session ended in the batch that made the grant. Its grant event
+                    # was discarded with it, so take the token from the state machine.
                     holding.token = holding.last_token = token
                     holding.is_leaving = True
                 may_be = {holding.token if holding.session else 0}
@@ -177,7 +181,10 @@ class OneHolder(Checker):
                     self.fail(f"{resource} has holder {grants.holder}, told was {holding}")
 
     def _fence(self, index: int, resource: int, token: int, passed: bool) -> None:
-        """A fenced write takes effect exactly while the grant that it names is held (I1)."""
+        """Check that a fenced write succeeds if and only if its token's grant is held (bug I1).
+
+        Either result is accepted while the holder's ended session is still being cleaned up.
+        """
         self.world.trace.count("fenced writes" if passed else "fenced writes refused")
         holding = self.holdings.get(resource, Holding())
         held = bool(holding.session) and holding.token == token
@@ -196,7 +203,9 @@ class NothingOwnedByTheDead(Checker):
         "still count on it. With low bounds, within LEAVING_MAX batches"
     )
     ended_early_at: dict[int, int] = attrs.field(factory=dict)
-    """Session -> the log time at which it was ended for a revoked right or for unread data."""
+    """Session -> the log time at which the servers ended it early, because an access right was
+    revoked or its client had left too much data unread.
+    """
     leaving_for: Counter[int] = attrs.field(factory=Counter)
     """Ended session -> the number of batches that its cleanup has taken so far."""
 
@@ -214,7 +223,8 @@ class NothingOwnedByTheDead(Checker):
             return
         since = step.batch.log_time - 1000 * self.world.options.session_timeout_s
         spared = {one for one, time in self.ended_early_at.items() if time > since}
-        spared |= {one.id for one in alive.leaving.values() if one.is_lease}  # see LeasesEnd
+        # Skip ended leases, whose cleanup `LeasesEnd` checks.
+        spared |= {one.id for one in alive.leaving.values() if one.is_lease}
         if self.world.options.low_bounds:
             self.leaving_for.update(alive.leaving.keys() - spared)
             spared |= {one for one in alive.leaving if self.leaving_for[one] <= LEAVING_MAX}

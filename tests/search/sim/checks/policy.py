@@ -29,7 +29,7 @@ NEEDS = {
 
 @attrs.frozen
 class Rules:
-    """The rules from one index on."""
+    """The access rules that are in force from log index `index` until the next change."""
 
     index: int = 0
     is_on: bool = False
@@ -37,7 +37,11 @@ class Rules:
     """(identity, resource name, action) -> True if allowed, False if denied, None if unset."""
 
     def allow(self, identity: str, action: str, name: str) -> bool:
-        """Rights to write or lock imply "read" and "create". Denying "read" denies everything."""
+        """Return whether `identity` may perform `action` on the resource `name`.
+
+        Everything is allowed while enforcement is off. Otherwise a denial overrides any permission,
+        and denying "read" denies all actions. "write" and "lock" each imply "read" and "create".
+        """
         said = {
             (what, allows)
             for (who, above, what), allows in self.said.items()
@@ -66,8 +70,9 @@ class RulesDecide(Checker):
 
     def answered(self, client: SimClient, call: Call) -> None:
         self.world.trace.count("commands denied", isinstance(call.error, PermissionDenied))
-        # A server also denies before it proposes, by the rules that it has applied so far. It has
-        # at least applied the entry that opened the session.
+        # A server also checks access before it proposes a command, with rules that may be outdated.
+        # So accept a denial under any rules since the entry that opened the session, which the
+        # server must have applied. The session ID is that entry's index.
         self._judge(client, call, since=call.session_id)
 
     def read(self, client: SimClient, ask: Ask) -> None:
@@ -111,7 +116,9 @@ class KeptWhileCountedOn(Checker):
         "what a revoked session held passes on only when a client that is cut off has given it up"
     )
     counted_on: dict[int, float] = attrs.field(factory=dict)
-    """Revoked session -> its client's local deadline, in true time."""
+    """Session ended by an access change -> the scheduler time until which its client may still
+    believe that it holds its locks.
+    """
 
     def step(self, step: Step) -> None:
         if not self.world.options.policy_rate or self.world.options.clock_spread:
@@ -159,7 +166,7 @@ class QuotasHold(Checker):
         self.used = used
 
     def _check_bytes(self, state: Multiplexer, done: Done) -> None:
-        """Check a write against the map's size, which is a lower bound on the writer's usage."""
+        """Fail if a `set` succeeded although the map alone had used up the writer's byte quota."""
         size_bytes, session = self.sizes.pop(done.resource, 0), state.sessions.get(done.session)
         is_full = session is not None and size_bytes >= self._limit(session.identity, "bytes")
         if is_full and done.operation[1] == "set":

@@ -43,7 +43,8 @@ class VotesAreEarned(Checker):
             self.leaders[message.term] = state.leader
         elif type(message) is VoteRequest:
             answer = state.effects.trace[-1]
-            # The member may have ended its own campaign in favour of the sender, after it replied.
+            # After answering a pre-vote, the member may have ended its own campaign in favour of
+            # the sender. The answer is then the second-to-last trace event.
             if isinstance(answer, RoleChanged) and message.pre:
                 answer = state.effects.trace[-2]
             assert isinstance(answer, VoteAnswered), f"{message} is answered by {answer}"
@@ -51,7 +52,8 @@ class VotesAreEarned(Checker):
                 self._check(member, answer.candidate, message, now)
 
     def booted(self, member: Member, batches: list[Batch]) -> None:
-        # No lease depends on a sole member, or on one that crashed before it synced the term.
+        # A restarted member must normally withhold its vote, to protect the leader's lease. It need
+        # not if it is the only member, or crashed before it synced the leader's term.
         term, _ = self.led.get(member, (0, 0.0))
         if member.raft.term < term or member.raft.configuration.is_alone(member.node_id):
             self.led.pop(member, None)
@@ -81,7 +83,9 @@ class LeasesArePromised(Checker):
         "within their bounds from now on; and for good once a successor is told to campaign"
     )
     heard_at: dict[tuple[int, Member], float] = attrs.field(factory=dict)
-    """(term, member) -> the member's clock at its last `Append`, minus the jumps of reboots."""
+    """(term, member) -> the time on the member's clock when it last received an `Append`, minus the
+    amount by which simulated reboots had advanced that clock.
+    """
     handed_over: set[int] = attrs.field(factory=set)
     """The terms in which the leader has sent `TimeoutNow`."""
 

@@ -1,4 +1,7 @@
-"""Upgrades. That servers of both releases have the same state is checked in `replicas.py`."""
+"""Checks that a state machine's new version takes effect only after all members have run it.
+
+`replicas.py` checks that servers of the old and new releases have the same state.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,8 @@ class OneVersionAtATime(Checker):
         if step.batch.flags & FLAG_CONFIGURATION:
             members, asked = from_batch(step.batch).members, self.world.newcomers.with_new_release
             self.members = {*members}
-            # A joining server has run its release by the time it asks to join and gets an ID.
+            # A server that joins with the new release counts as upgraded before its first start as
+            # a member, because it ran that release to send its join request.
             self.upgraded |= {i for i, one in members.items() if one.directory_id in asked}
             self.upgraded |= self.world.newcomers.back_with_new_release
         if version < self.version:

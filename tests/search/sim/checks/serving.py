@@ -1,6 +1,7 @@
 """Availability: soon after the last fault, the cluster commits and its clients are served.
 
-Both checks count their verdicts, so that a long run fails if they rarely apply.
+Both checks count how often they reach a verdict. A campaign of many seeds fails if they rarely do,
+because they would then pass without testing anything.
 """
 
 from __future__ import annotations
@@ -20,11 +21,15 @@ if TYPE_CHECKING:
 DOUBT_S = 1.25
 """The longest that a client waits for a silent server before it looks for another."""
 ATTEMPT_S = 0.5
-"""The time allowed for each unresponsive server, and for the pause between two rounds of them."""
+"""The time that a reconnecting client is allowed for each unresponsive server, and for its pause
+after it has tried all servers.
+"""
 REST_S = 1.0
 """The time allowed for normal work, such as opening sessions and reconnecting members."""
 DELAY_MAX_S = 0.06
-"""The timeouts cover round trips of 120 ms. A longer delay is a fault for as long as it lasts."""
+"""The largest added one-way delay under which clients must still be served. The product's timeouts
+cover round trips of 120 ms, so a longer delay counts as an ongoing fault.
+"""
 LAG_MAX = 20
 DISTURBANCES = ("links broken", "connections silenced", "clock changes", "clients paused", "pauses")
 COMMIT_S = 3.5
@@ -35,7 +40,10 @@ class CommitsSoon(Checker):
     rule = f"a majority that can open connections commits within {COMMIT_S} s of the last fault"
 
     def expect(self) -> None:
-        """Start the time limit. The caller makes clients write, and adds no further fault."""
+        """Require a new entry to commit within `COMMIT_S` from now.
+
+        The caller must make clients write, and must inject no further fault.
+        """
         last_index = max(member.raft.last_index for member in self.world.up)
         self.world.scheduler.after(COMMIT_S, self._judge, last_index)
 
@@ -49,10 +57,12 @@ class CommitsSoon(Checker):
 class ServedSoon(Checker):
     rule = "a client that reaches a server with a majority is served soon after the last fault"
     applied_at: float = 0.0
-    """When this checker last checked a client to which no exemption applied."""
+    """The last time at which conditions were good enough to require a client to be connected."""
     _state: Any = None
     _since: float = 0.0
-    """When `_circumstances` last changed, or the network was last too slow."""
+    """The start of the current quiet period: when the faults or the leadership last changed, or the
+    network was last too slow.
+    """
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
     _over_quota: set[SimClient] = attrs.field(factory=set)
@@ -60,7 +70,7 @@ class ServedSoon(Checker):
     """Client -> its server's address, if the client was connected at its last turn."""
 
     def step(self, step: Step) -> None:
-        """Restart the time limit of each client whose session was revoked."""
+        """Give each client whose session was revoked the full time to connect again."""
         revoked = {one.session_id for one in step.applied.ended if one.reason == REVOKED}
         for client in self.world.clients.values() if revoked else ():
             if client.session_id in revoked:
@@ -69,7 +79,9 @@ class ServedSoon(Checker):
     def client_turned(self, client: SimClient) -> None:
         world, options = self.world, self.world.options
         if not world.is_healing and (options.tail or options.datagrams or not options.uses_leases):
-            return  # late or lost frames and wrong clocks are faults that last until healing
+            # These runs delay or lose frames, or have large clock drift, throughout the fault
+            # phase. Availability is required only after that phase.
+            return
         now, leader = world.scheduler.now, world.leader()
         state = self._circumstances(leader)
         if state != self._state or world.network.added_delay_s > DELAY_MAX_S:
@@ -80,9 +92,11 @@ class ServedSoon(Checker):
             self._over_quota.discard(client)
             self._servers[client] = connector.address
         elif "disk is full" in connector.addresses.causes.get(self._servers.pop(client, ""), ""):
-            self._clients[client] = now  # its server has just become full: that is the last fault
+            # The client has just lost its server to a full disk, so restart its time limit.
+            self._clients[client] = now
         elif any("quota of" in why for why in connector.addresses.causes.values()):
-            self._over_quota.add(client)  # remember this: resuming a session clears `causes`
+            # Remember the quota rejection, because resuming a session clears `causes`.
+            self._over_quota.add(client)
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
@@ -90,7 +104,8 @@ class ServedSoon(Checker):
         if client.is_stranded or self._is_quorum_hung(leader):
             return
         if client in self._over_quota:
-            # The client exceeded its rate, or must wait for its predecessor's session to expire.
+            # Allow one more session timeout. The client exceeded its rate quota, or the session
+            # from before its restart counts against its session quota until that one expires.
             waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
             if waited_s < limit_s + options.session_timeout_s:
                 return
@@ -105,7 +120,10 @@ class ServedSoon(Checker):
             )
 
     def _circumstances(self, leader: Member | None) -> Any:
-        """Return a summary of the faults and the leadership. Any change restarts the time limit."""
+        """Summarize the faults and the leadership.
+
+        Whenever the summary changes, clients get the full time to connect again.
+        """
         world = self.world
         index = 0 if leader is None else leader.multiplexer.index
         members = tuple(

@@ -215,7 +215,8 @@ class OwnersExpireFirst(Checker):
     def step(self, step: Step) -> None:
         if not self.world.options.uses_leases:
             return
-        # Only expiry entries count. `BelieversExclude` covers sessions ended for unread data.
+        # Check only sessions that an EXPIRE_SESSION entry ended. A session that left too much data
+        # unread may end before its client's deadline; `BelieversExclude` covers that case.
         expiries, index = set[int](), step.batch.first_index
         for group in step.batch.groups:
             if group.kind == Kind.EXPIRE_SESSION:
