@@ -8,7 +8,7 @@
     data.html     the data browser, with `data_*.py`; loaded only if `admin.browse_data` is set
     owner.py      the console on a shared directory's socket; `relay.py` connects a browser to it
 
-May import `api`, `views`, `primitives`, `core` and `transport`.
+May import `api`, `views`, `primitives`, `core`, `transport` and `system`.
 """
 
 from folkmoot.admin.app import AdminApp

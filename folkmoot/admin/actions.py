@@ -1,7 +1,7 @@
 """The web console's actions. Each runs with the caller's permissions, and returns a message.
 
-An action identifies the exact grant that the operator saw, because the lock may pass to another
-holder while the console waits for confirmation.
+An action on a grant identifies the exact grant that the operator saw, because the lock may pass to
+another holder while the console waits for confirmation.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ async def elect(talk: Conversation, given: Parameters) -> str:
 
 
 async def revoke_job(talk: Conversation, given: Parameters) -> str:
-    """Take a running job from the worker that has it under a token."""
+    """Take a running job from its worker, if the job still has the given fencing token.
+
+    The parameter `then` chooses whether the job fails, is requeued or becomes a dead letter.
+    """
     job, then, token = given.number("job"), given.text("then"), given.number("token")
     if then not in _JOB_OUTCOMES or not token:
         raise UsageError(f"pass the job's token, and one of {', '.join(_JOB_OUTCOMES)} as `then`")

@@ -51,7 +51,9 @@ if TYPE_CHECKING:
 REQUESTS_MAX = 32
 """The maximum number of HTTP requests that may wait for the server at once."""
 PAGE_TIMEOUT_S = 2.0
-"""The timeout of each request that the console makes to the server. It outlasts an election."""
+"""The timeout of each request that the console makes to the server. It is longer than a typical
+Raft election.
+"""
 _TOKEN_MAX = 256
 _STATUSES = {
     PermissionDenied: HTTPStatus.FORBIDDEN,
@@ -120,7 +122,8 @@ class AdminApp:
       server, so add up all members.
     * `loop.turn_ms_p99`, `turn_ms_p999`, `longest_turn_ms`: Event loop iterations approach
       `raft.heartbeat_s`, for example because of a large custom state machine.
-    * `loop.stalls`: It rises. It counts delays of half an election timeout.
+    * `loop.stalls`: It rises. It counts event loop delays of over half an election timeout while
+      this server leads.
     * `limits`, `limits_refusing`: The `state` of a limit is `near` or `reached`. Only
       administrators see `limits`.
     * `differing_resources`, `broken_resources`: A resource has diverged or is broken.
@@ -224,7 +227,8 @@ class AdminApp:
             raise PermissionDenied("data browsing is off on this server: set admin.browse_data")
         _check_same_origin(scope)
         _check_origin_header(scope)
-        self._server()  # a node that has not started has no transport
+        # Raise if the node is not serving: its transport, used below, may not exist yet.
+        self._server()
         # A mounted application has no `HttpServer` in front of it to check the host.
         hosts = f"{admin.listen},{admin.allowed_hosts}"
         if not self._node.transport.identity and has_foreign_host(scope, hosts):
@@ -278,8 +282,10 @@ class AdminApp:
         return Caller("", origin, token.strip())
 
     def _data_caller(self, scope: Message) -> Caller:
-        """Return the caller for a data request, without the embedding process's full
-        permissions.
+        """Return the caller for a request that reads or edits stored data.
+
+        On an embedded node without TLS, other requests run as `LOCAL`, which has full permissions.
+        Data requests run as an anonymous caller instead.
         """
         caller = self._caller(scope)
         return Caller("", caller.origin) if caller.identity == LOCAL else caller
@@ -296,7 +302,11 @@ def _check_same_origin(scope: Message) -> None:
 
 
 def _check_origin_header(scope: Message) -> None:
-    """Compare Origin with Host: browsers send Sec-Fetch-Site only to HTTPS and loopback URLs."""
+    """Raise PermissionDenied if Origin differs from Host, unless Sec-Fetch-Site is present.
+
+    Browsers send Sec-Fetch-Site only to HTTPS and loopback URLs. This check detects cross-site
+    requests to other URLs.
+    """
     headers = dict(scope["headers"])
     origin = None if b"sec-fetch-site" in headers else headers.get(b"origin")
     if origin is not None and origin.partition(b"://")[2] != headers.get(b"host"):

@@ -21,7 +21,10 @@ _TREE_PATH = re.compile(r"(/[^/]+)+")
 
 
 async def set_entry(talk: Conversation, given: Parameters) -> str:
-    """Store a value if its key still has the given version. Version 0 creates the key."""
+    """Store a value if its key still has the given version. Version 0 creates the key.
+
+    For a counter, the version is the value that the counter is expected to have.
+    """
     source = await source_to_edit(talk, given, "create", "update")
     encoding = await encoding_of(source, given)
     await _apply(
@@ -81,11 +84,12 @@ async def _set_command(source: Source, given: Parameters, encoding: Encoding) ->
 def _reference(source: Source, codec: str) -> int | list[Any]:
     """Return the target for a command: normally the resource's ID.
 
-    If the resource has no recorded codec yet, return a reference by name that records `codec`, as a
-    client's first write would.
+    If `codec` is given, the resource takes a codec but has none recorded, and the cluster has
+    reached `CODEC_LEVEL`, return a reference by name that records `codec`, as a client's first
+    write would.
     """
-    # Below `CODEC_LEVEL`, the server drops the codec claim and the resource ID in it. The name
-    # alone could then recreate a deleted resource.
+    # Below `CODEC_LEVEL`, the server drops the reference's `CodecClaim`, which carries the resource
+    # ID. The name alone could then recreate a deleted resource.
     level = level_of(source.talk.server.replica.multiplexer.levels, PROGRAM)
     if not codec or source.codec or not source.kind.has_codec or level < CODEC_LEVEL:
         return source.id
@@ -93,7 +97,10 @@ def _reference(source: Source, codec: str) -> int | list[Any]:
 
 
 async def _apply(source: Source, operation: str, command: list[Any], codec: str = "") -> None:
-    """Run `[name, *arguments]`, and audit it unless it certainly had no effect."""
+    """Run `[name, *arguments]`, and audit it unless it certainly had no effect.
+
+    Raises ConditionFailed if the command returns a false value, which means that nothing changed.
+    """
     target = _reference(source, codec)
     outcome: str | None = "unknown"  # also if the request is cancelled
     try:

@@ -36,7 +36,10 @@ class Page(NamedTuple):
 
 @attrs.frozen
 class Source:
-    """A resource, accessed with the caller's permissions. This base class reads the map family."""
+    """A resource whose entries the data browser reads with the caller's permissions.
+
+    This base class reads maps and the types built on them, such as sets, trees and values.
+    """
 
     talk: Conversation
     name: str
@@ -163,7 +166,8 @@ KINDS = {
     "tree": Kind("Nodes", _ALL_EDITS),
     "value": Kind("Value", _ALL_EDITS, has_keys=False),
     "set": Kind("Elements", ("create", "delete"), fixed_codec="bytes"),
-    # The digest in a pair's key depends on the application's type, which the server lacks.
+    # Pairs can only be deleted. A new pair's key would need a digest of its value, which depends on
+    # the application's value type, and the server does not know that type.
     "multi_map": Kind("Pairs", ("delete",), _Pairs),
     "group": Kind("Members"),
     "registry": Kind("Instances", fixed_codec="msgpack"),
@@ -186,7 +190,11 @@ async def find_source(
 
 
 async def source_to_edit(talk: Conversation, given: Parameters, *edits: str) -> Source:
-    """Return the resource that the caller saw, if it still exists and supports one of the edits."""
+    """Return the resource to edit, given the `name` and `id` that the caller's page showed.
+
+    Raises ConditionFailed if it was deleted or replaced since, and UsageError if its type supports
+    none of `edits`.
+    """
     name, seen = given.text("name"), given.number("id")
     source = await find_source(talk, name, "linearizable")
     if source is None or source.id != seen:

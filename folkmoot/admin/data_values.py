@@ -1,6 +1,7 @@
 """Conversion between stored bytes and the JSON text that the data browser shows and edits.
 
-The work is bounded because it shares a process with consensus.
+Large values are not decoded, because this code runs in the server's process and must not delay
+Raft.
 """
 
 from __future__ import annotations
@@ -87,14 +88,18 @@ def _dumps(form: object, indent: int | None = None) -> str:
     text = ""
     for part in json.JSONEncoder(ensure_ascii=False, indent=indent).iterencode(form):
         text += part
-        if indent and len(text) > 4 * EDIT_BYTES_MAX:  # deep nesting multiplies the size
+        # Indentation multiplies the size of a deeply nested value, so start over without it.
+        if indent and len(text) > 4 * EDIT_BYTES_MAX:
             return _dumps(form)
     return text.encode(errors="backslashreplace").decode()  # escapes lone surrogates
 
 
 async def encoding_of(source: Source, given: Parameters) -> Encoding:
-    """Return the codec that the caller chose, else the recorded one, else one detected from
-    data.
+    """Return the codec with which to show and edit a resource's values.
+
+    A type with a fixed codec always uses that one. Otherwise the caller's choice comes first, then
+    the recorded codec, and then detection from stored values. If detection fails, the result has a
+    warning and no codec.
     """
     where, option = f"{source.type} {source.name!r}", "the Codec menu"
     explicit = given.text("codec") if source.kind.has_codec else ""

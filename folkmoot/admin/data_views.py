@@ -66,7 +66,7 @@ async def _pending(queue: Source, encoding: Encoding) -> dict[str, list[object]]
 
 
 async def entry(talk: Conversation, given: Parameters) -> object:
-    """Return one value with its version, or None if it does not exist."""
+    """Return one value, with its version if it has one, or None if the value does not exist."""
     source = await find_source(talk, given.text("name"), "linearizable")
     if source is None or (found := await source.entry(given)) is None:
         return None

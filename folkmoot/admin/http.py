@@ -57,8 +57,9 @@ _UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
 many blanks followed by a control character.
 """
 _PAUSE_S = 0.005
-"""The pause for each piece of a request that is read, which limits the load on the event loop. For
-request heads, the connections take this pause one at a time.
+"""The pause for each piece of a request that is read, which limits the load on the event loop.
+While reading headers, connections pause under a shared lock, so the rate limit applies to all of
+them together.
 """
 _LINGER_S = 1.0
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
@@ -104,7 +105,11 @@ class Response:
 
 
 def has_foreign_host(scope: Message, allowed_hosts: str) -> bool:
-    """Return whether a web page may have pointed its own name at this machine (DNS rebinding)."""
+    """Return whether the request's Host header is malformed or is a name that is not allowed.
+
+    IP addresses, `localhost`, `allowed_hosts` and a missing header are accepted. Any other name may
+    belong to a web page that has pointed its own name at this machine (DNS rebinding).
+    """
     try:
         host = _host_name(dict(scope["headers"]).get(b"host", b"").decode())
         if host and host != "localhost" and host not in map(_host_name, allowed_hosts.split(",")):
@@ -291,8 +296,9 @@ class _Exchange:
         return {"type": "http.request", "body": body, "more_body": self._unread_bytes > 0}
 
     async def discard_body(self) -> None:
-        """Drain the request body: closing with unread data causes a reset that can lose the
-        response.
+        """Drain the request body for up to `_LINGER_S`, unless over `BODY_BYTES_MAX` remain.
+
+        Closing a socket with unread data resets the connection, which can lose the response.
         """
         with anyio.move_on_after(_LINGER_S):
             while 0 < self._unread_bytes <= BODY_BYTES_MAX:

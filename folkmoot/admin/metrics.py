@@ -25,7 +25,9 @@ from folkmoot.core.state.resources.queue_census import COUNTS
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _BOUNDS_STEP = 3
-"""Every third bound of the server's histograms is exported, so each is about twice the last."""
+"""Every third bucket bound of the server's histograms is exported. Each exported bound is then
+about twice the previous one.
+"""
 
 
 class Plain(NamedTuple):

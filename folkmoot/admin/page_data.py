@@ -50,7 +50,9 @@ from folkmoot.views.request_rates import RequestRates
 
 RESOURCES_MAX = 50
 SEARCHED_PAGES_MAX = 5
-"""A search within names reads this many pages of the directory, at every refresh."""
+"""The maximum number of pages of the resource directory that one substring search reads. The
+console repeats the search at every refresh.
+"""
 PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
 """How many holders, and how many waiters, are named on a resource's own page and in a listing."""
 LEASES_MAX = 50
@@ -144,8 +146,9 @@ class Members:
         }
 
     def _remember(self, members: list[int], now: float) -> None:
-        """Store each member's write statistics, so that the chart keeps those of a failed
-        leader.
+        """Merge each member's reported write statistics with those that it reported earlier.
+
+        The console's chart thus keeps the past writes of a member that is down or has restarted.
         """
         passed = int(now // SLOT_S - max(self._asked_at, now - SLOTS * SLOT_S) // SLOT_S)
         report = {
@@ -229,7 +232,11 @@ async def resources(talk: Conversation, given: Parameters) -> dict[str, object]:
 
 
 async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
-    """Return the matching rows, and whether later names were matched only by prefix."""
+    """Return the directory rows whose names contain `text`, and whether the scan was cut short.
+
+    The scan stops when it has more than `RESOURCES_MAX` matches. It is cut short after
+    `SEARCHED_PAGES_MAX` pages: later names are then found only if they start with `text`.
+    """
     found: list[Any] = []
     for _ in range(SEARCHED_PAGES_MAX):
         rows = await talk.read(DIRECTORY, "list", "", after, LIST_MAX)
@@ -259,7 +266,7 @@ async def resource(talk: Conversation, given: Parameters) -> object:
 
 
 async def sessions(talk: Conversation, given: Parameters) -> object:
-    """List sessions by id, with the first things that each owns, and the busiest sessions."""
+    """List a page of sessions by ID, with a sample of what each owns, and the busiest sessions."""
     rows = await talk.ask("owners", given.number("after", "0"), given.text("search"), OWNERS_MAX)
     rates = await _request_rates(talk)
     ids = rates.busiest(BUSIEST_MAX)
@@ -331,7 +338,8 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     found |= {"holders": [], "holding": 0, "waiters": [], "waiting": 0, "facts": {}}
     answer = None
     try:
-        with suppress(BadCommand, ResourceDeleted):  # a machine need not describe itself
+        # A state machine need not have a `describe` query, and the resource may be gone by now.
+        with suppress(BadCommand, ResourceDeleted):
             answer = await talk.read(number, "describe")
     except LimitExceeded:
         found["trouble"] = "not asked: your quota of operations is used up"
@@ -401,7 +409,11 @@ async def _jobs(talk: Conversation, queue: int) -> dict[str, object]:
 
 
 def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[str, object]:
-    """Extract the holders and waiters from a `describe` result. Custom types yield nothing."""
+    """Extract up to `most` holders, and as many waiters, from a resource's `describe` result.
+
+    Some types also report counts, under "facts". The result is empty for a type that is not handled
+    here, such as a map or a custom machine.
+    """
     first = {
         key: one[:most] if isinstance(one, list) and key != "leader" else one
         for key, one in answer.items()

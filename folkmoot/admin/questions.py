@@ -32,7 +32,9 @@ from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.frame import FrameReader, encode_frame
 
 TIMEOUT_S = 0.8
-"""Shorter than a Kubernetes probe's timeout of one second, so that the probe receives the error."""
+"""The default timeout of a request to the server. It is shorter than a Kubernetes probe's default
+timeout of one second, so that the probe receives the error.
+"""
 _FRAME_BYTES_MAX = 1 << 32
 """Large enough for any frame, because an exception in `_Link.send` would stop the server."""
 _SESSION_MS = 10_000
@@ -49,7 +51,7 @@ _ANSWERS = (
 
 
 class _Finishing(Exception):
-    """The server refused a command until the upgrade is finished."""
+    """The server is raising the cluster's feature level, and asks for the command to be resent."""
 
 
 @attrs.frozen
@@ -138,7 +140,10 @@ class Conversation:
         )
 
     async def _submit(self, frame: bytes) -> list[Any]:
-        """Send a command. Resend it while the server raises the feature level that it needs."""
+        """Send a command, and resend it while the server is raising the feature level for it.
+
+        Raises Unavailable if the server has not answered by the timeout.
+        """
         with anyio.move_on_after(self._timeout_s):
             while True:
                 try:

@@ -24,7 +24,7 @@ _NO_ANSWER = "the server stopped before it answered: check whether your last cha
 
 
 class Relay:
-    """An ASGI application that forwards the requests below `path`, and refuses all others.
+    """An ASGI application that forwards only the requests under its secret URL prefix, `path`.
 
     Args:
         connect: Returns a new connection to the console, or raises `FolkmootError`.

@@ -34,7 +34,7 @@ class Admission:
         self._hosts = frozenset({"localhost", *map(str.lower, gateway.settings.allowed_hosts)})
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Refuse the request, or pass it on."""
+        """Check the request and pass it to its handler. Send a refusal as a problem response."""
         path = scope["path"]
         headers = _combined(scope["headers"])
         try:
@@ -78,7 +78,11 @@ class Admission:
             client.body_bytes.give(len(call.body))
 
     def _check_site(self, headers: dict[bytes, bytes]) -> None:
-        """Keep web pages out: they can reach loopback directly, or by DNS rebinding."""
+        """Raise Problem if the request's Host or Origin is not allowed.
+
+        This keeps out foreign web pages, which can reach even a loopback port, either directly or
+        by DNS rebinding.
+        """
         host = headers.get(b"host", b"").decode("latin-1")
         if not _is_allowed_host(host, self._hosts):
             detail = f"Host {host!r:.100} is not allowed: start the gateway with --allow-host"
@@ -105,7 +109,10 @@ class Admission:
 
 
 def _combined(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    """Return the headers by name, joining the values of any repeated list-valued header."""
+    """Return the headers by name.
+
+    If a header in `_LISTS` is repeated, its values are joined. For any other, the last value wins.
+    """
     headers = dict(pairs)
     if len(headers) < len(pairs):
         for name, separator in _LISTS.items():
@@ -116,7 +123,7 @@ def _combined(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
 
 @functools.lru_cache(maxsize=64)
 def _is_allowed_host(header: str, names: frozenset[str]) -> bool:
-    """Allow the given names, and IP addresses, which cannot be rebound."""
+    """Whether a Host header is one of `names`, or an IP address, which DNS rebinding cannot use."""
     if not (match := _HOST.fullmatch(header.lower())):
         return False
     try:

@@ -105,7 +105,8 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
     @api.get("/metrics", include_in_schema=False)
     async def read_metrics() -> Response:
         for one in gateway.certificates:
-            one.current()  # notices new files before the next connection does
+            # Reload changed certificate files now, so that the metrics are current.
+            one.current()
         has_failed = any(one.has_reload_failed for one in gateway.certificates)
         text = _METRICS.format(int(has_failed))
         if ends := [one.ends_at for one in gateway.certificates if math.isfinite(one.ends_at)]:

@@ -1,8 +1,8 @@
 """Binds a request to a handler's parameters, more strictly and cheaply than FastAPI does.
 
-A misspelled `fence` or an unsupported `If-Match` must not become an unconditional write, so all
-unexpected input is an error. A body is JSON whatever its Content-Type, which suits `curl -d`.
-FastAPI derives the OpenAPI document from the same signatures.
+A misspelled `fence` or an unsupported `If-Match` must not become an unconditional write, so an
+unexpected parameter, precondition or body is an error. A body is JSON whatever its Content-Type,
+which suits `curl -d`. FastAPI derives the OpenAPI document from the same signatures.
 """
 
 import inspect
@@ -21,7 +21,9 @@ from folkmoot.gateway.problems import invalid
 from folkmoot.gateway.values import NUMBER_FORMS, loads
 
 Caller = Annotated[Call, Depends(HTTPBearer(description="Required if the cluster uses TLS."))]
-"""The first parameter of every handler. The dependency only documents the token."""
+"""The type of the first parameter of every handler under /v1. The FastAPI dependency never runs: it
+only adds the bearer token to the OpenAPI document.
+"""
 
 _PRECONDITIONS = frozenset({b"if-match", b"if-none-match"})
 _EMPTY_BODY = re.compile(rb"(?:\xef\xbb\xbf)?\s*(?:(?:\{\s*\}|null)\s*)?")
@@ -39,7 +41,7 @@ _EXPECTED = {
 }
 """For error messages: a description of the expected format of each parameter that has a pattern."""
 _SECRET = frozenset({"id", "lease"})
-"""Parameters that take a lease's ID, which no message may repeat."""
+"""Parameters that take a lease's ID. The ID is a secret, so error messages must not quote it."""
 
 
 class Parameters:

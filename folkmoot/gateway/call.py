@@ -1,4 +1,4 @@
-"""An admitted request, as handlers see it."""
+"""A request that has passed the checks in `admission.py`, as its handler sees it."""
 
 import asyncio
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ class Call:
     received_at: float
     disconnected: asyncio.Future[None]
     etag: str | None = None
-    """Set by a handler, for the response."""
+    """The value of the response's ETag header, if the handler sets one."""
     to_json: ToJson = NUMBER_FORMS["tagged"]
     """Returns a value's JSON form, with numbers as the caller wants them."""
 
@@ -36,7 +36,10 @@ class Call:
 
     @contextmanager
     def interruptible(self, applied: Applied = "no") -> Iterator[None]:
-        """Cancel a block if the caller disconnects or the gateway stops."""
+        """Cancel the block and raise Problem if the caller disconnects or the gateway stops.
+
+        `applied` tells the caller whether an operation that was cancelled midway has taken effect.
+        """
         if self.disconnected.done() or self.gateway.interruptions.is_stopping:
             raise self.interruption()
         with self.gateway.interruptions.scope(self.disconnected) as scope:

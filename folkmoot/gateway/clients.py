@@ -64,7 +64,11 @@ class Client:
             raise disconnected() from None
 
     def keep_open(self, proxy: P) -> P:
-        """Keep a resource open for a while. Dropping its last proxy costs a log entry."""
+        """Cache a proxy, so that its resource stays open between requests, and return the proxy.
+
+        Dropping the last proxy closes the resource, which costs a log entry. The cache has a size
+        limit, and the pool clears it periodically.
+        """
         self.open_resources[proxy.name] = proxy
         if len(self.open_resources) > _OPEN_RESOURCES_MAX:
             del self.open_resources[next(iter(self.open_resources))]
@@ -89,12 +93,15 @@ class ClientPool:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._token_prefix = ""
         self._last_evicted: folkmoot.Cluster | None = None
-        """The closed client that remembers the cluster's members while no session is open."""
+        """The most recently evicted client. An empty pool gets the members' addresses from it."""
         self._closed = asyncio.Event()
 
     @property
     def has_failed(self) -> bool:
-        """Whether the gateway's only client has closed, so that the gateway needs a restart."""
+        """Whether the gateway's only client has closed, so that the gateway needs a restart.
+
+        Always False if callers need tokens, because their clients are reopened on demand.
+        """
         return not self.needs_token and self._clients[""].is_closed
 
     @property
@@ -115,7 +122,10 @@ class ClientPool:
         return () if learned is None else learned.cluster.members
 
     async def start(self) -> None:
-        """Open the anonymous client, if any. The cluster need not be up yet."""
+        """Start the periodic cleanup, and open the shared client if callers need no token.
+
+        This waits for a connection until the connect timeout, but succeeds if the cluster is down.
+        """
         self._track(asyncio.create_task(self._sweep()))
         if not self.needs_token:
             cluster = await self._cluster("").start()

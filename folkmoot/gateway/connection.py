@@ -17,18 +17,24 @@ from folkmoot.gateway.settings import Limits
 DISCONNECTED = "folkmoot.disconnected"
 """In a request's `state`: a future that is done once the caller has closed or half-closed."""
 IS_EXCESS = "folkmoot.is_excess"
-"""In a request's `state`: whether its connection is beyond the limit."""
+"""In a request's `state`: whether its connection was opened beyond the connection limit."""
 _PIPELINE_MAX = 16
 _EXCESS_MAX = 128
 _EXCESS_S = 1.0
-"""A connection beyond the limit has this long to send one request, which may be a probe."""
+"""How long a connection beyond the gateway's connection limit stays open. It may send one request,
+so that /healthz still succeeds on a full gateway.
+"""
 
 
 class Connection(HttpToolsProtocol):
-    """One HTTP connection. A periodic check is cheaper than timers for each request."""
+    """One HTTP connection.
+
+    A periodic check times out slow senders and stalled readers, which is cheaper than setting
+    timers for each request.
+    """
 
     def __init__(self, limits: Limits, excess: "dict[Connection, None]", **options: Any) -> None:
-        """`excess` is shared: the connections beyond the limit, oldest first."""
+        """All connections share `excess`, which holds those over the limit, oldest first."""
         super().__init__(**options)
         self._limits = limits
         self._excess = excess
@@ -38,10 +44,16 @@ class Connection(HttpToolsProtocol):
         self._stalled_since: float | None = None
         self._header_bytes = 0
         self._unanswered = 0
-        """Complete requests without a complete response. Negative after an early response."""
+        """The number of fully received requests, minus the number of finished responses. It is
+        negative if a response was sent before its request's body had arrived.
+        """
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Start the periodic check, or the short life of a connection beyond the limit."""
+        """Start this connection's periodic check for timeouts.
+
+        If the gateway is over its connection limit, close the connection after `_EXCESS_S` instead.
+        If more than `_EXCESS_MAX` such connections are open, close the oldest at once.
+        """
         super().connection_made(transport)
         if len(self.connections) - len(self._excess) <= self._limits.connections:
             self._check()
@@ -70,7 +82,10 @@ class Connection(HttpToolsProtocol):
         return self._unanswered > 0 and is_complete and self.scheme == "http"
 
     def data_received(self, data: bytes) -> None:
-        """Parse in pieces, because the parser buffers a header of any length."""
+        """Parse the data, and enforce the limits on header size and pipelined requests.
+
+        The parser would buffer a header of any length, so it gets pieces that fit the limit.
+        """
         self._receiving_since = self._receiving_since or time.monotonic()
         super().data_received(b"")  # stops the idle timer
         limit = self._limits.header_bytes
@@ -86,9 +101,10 @@ class Connection(HttpToolsProtocol):
                 self.transport.abort()
 
     def _parse(self, data: bytes) -> None:
-        """Ignore offers to upgrade, which Java's client makes by default.
+        """Feed data to the parser, ignoring Upgrade headers, which Java's client sends by default.
 
-        The parser would drop the body of such a request, so it is parsed again without the offer.
+        The parser would drop the body of such a request, so the request is parsed again without the
+        header. Invalid HTTP and CONNECT requests are refused.
         """
         while True:
             try:
@@ -107,7 +123,7 @@ class Connection(HttpToolsProtocol):
         self._refuse(invalid("the request is not valid HTTP/1.1: is the URL percent-encoded?"))
 
     def on_headers_complete(self) -> None:
-        """Start the request, unless it will be parsed again."""
+        """Start handling the request, unless it asks for an upgrade, which `_parse` deals with."""
         if not self.parser.should_upgrade():
             super().on_headers_complete()
             if self.app_state[IS_EXCESS]:
@@ -121,7 +137,7 @@ class Connection(HttpToolsProtocol):
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        """Stop timing the request."""
+        """Count a fully received request, and stop the timeout for receiving it."""
         if self.parser.should_upgrade():
             return
         self._receiving_since, self._header_bytes = None, 0
@@ -133,7 +149,7 @@ class Connection(HttpToolsProtocol):
             self._receiving_since = time.monotonic()
 
     def on_response_complete(self) -> None:
-        """Count the response."""
+        """Count the response. If the caller has half-closed, close after the last pending one."""
         self._unanswered -= 1
         if self._disconnected.done() and self._unanswered <= 0:
             self.transport.close()
@@ -156,7 +172,7 @@ class Connection(HttpToolsProtocol):
             self._refuse(Problem(408, "request_timeout", detail))
 
     def dismiss(self) -> None:
-        """Refuse a connection beyond the limit, whatever it has sent."""
+        """Refuse and abort this connection, which exceeds the gateway's connection limit."""
         self._excess.pop(self, None)
         self._refuse(overloaded("connections", self._limits.connections))
         self.transport.abort()

@@ -12,11 +12,11 @@ _ALL = sys.maxsize
 
 
 class Position(NamedTuple):
-    """An event ID. It follows from the log alone, so it means the same on every gateway."""
+    """An event ID. It depends only on the Raft log, so it means the same on every gateway."""
 
     revision: int
     ordinal: int = _ALL
-    """How many events of that revision have been seen."""
+    """How many events of `revision` the reader has seen. The default means all of them."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -38,6 +38,9 @@ def encode_event(kind: str, position: Position, data: dict[str, object]) -> byte
 
 
 def encode_problem(problem: Problem) -> bytes:
-    """Return the last event of a failed stream. It has no ID, so the stream can be resumed."""
+    """Return the `problem` event that ends a failed stream.
+
+    The event has no ID, so a reader that reconnects resumes after the last ordinary event.
+    """
     retry = b"retry: %d\n" % _RETRY_MS if problem.is_temporary else b""
     return retry + b"event: problem\ndata: " + dumps(problem.document) + b"\n"

@@ -1,8 +1,9 @@
 """Shares one watch among streams, and keeps its recent events so that a stream can resume.
 
-Readers have no buffers. A feed keeps a short history, and beyond it what its connected readers have
-yet to read, within a budget that all feeds share. A reader whose position the feed does not cover,
-because it is new, slow or was away, catches up from the servers: by a `resync` with the current
+A feed is one such watch, and its readers are the HTTP streams, which have no buffers of their own.
+A feed keeps a short history. It also keeps older events that its connected readers have yet to
+read, within a budget that all feeds share. A reader whose position the feed does not cover, because
+it is new, slow or was away, catches up from the servers: by a `resync` event with the current
 state, or from the history of a topic or map.
 """
 
@@ -35,26 +36,29 @@ Data = dict[str, object]
 
 
 class Followable(Protocol):
-    """What a feed needs from a primitive."""
+    """The source of an event stream: a primitive's live changes, and a way to catch up on them."""
 
     def watch(self) -> AbstractAsyncContextManager[Any]:
-        """Return the live changes."""
+        """Return a context manager that yields an async iterator of the primitive's changes."""
 
     def describe_change(self, change: Any, /) -> tuple[str, Data]:
         """Return the name and data of an event."""
 
     async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
-        """Return a bounded chunk that brings a reader closer to the present, and where it ends."""
+        """Return a new position, and the encoded events that take a reader there from `position`.
+
+        `position` is None for a new reader. The size is bounded, so several calls may be needed.
+        """
 
 
 @attrs.frozen
 class Source:
-    """A watch whose readers catch up by reading the state."""
+    """A watch whose new or lagging readers get the current state instead of past changes."""
 
     watch: Callable[..., AbstractAsyncContextManager[Any]]
     describe_change: Callable[[Any], tuple[str, Data]]
     read_state: Callable[[], Awaitable[tuple[Data, int]]]
-    """Returns the data and revision of a `resync`."""
+    """Reads the resource's current state and its revision, for a `resync` event."""
 
     @classmethod
     def of(
@@ -73,7 +77,7 @@ class Source:
         return cls(watch, describe_change, read_state)
 
     async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
-        """Return a `resync`, wherever the reader was."""
+        """Return the current position, and a `resync` event with the state. Ignores `position`."""
         state, revision = await self.read_state()
         return Position(revision), encode_event("resync", Position(revision), state)
 
@@ -88,7 +92,11 @@ class HistorySource(Source):
     """
 
     async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
-        """Return a page of the history, or a `resync` if it lacks the reader's next change."""
+        """Return a new position, and one page of the events after `position` from the servers.
+
+        A new reader gets a `resync` event with the current state instead. If the history has a gap,
+        such an event follows the changes before the gap.
+        """
         if position is None:
             return await super().catch_up(position)
         changes, revision = await self.read_history(*position)
@@ -108,18 +116,21 @@ class HistorySource(Source):
 
 @attrs.define
 class _Bursts:
-    """The bytes that all feeds hold against `BURST_BYTES`."""
+    """The bytes kept for slow readers beyond the feeds' usual histories. See `BURST_BYTES`."""
 
     size: int = 0
 
 
 class Feed:
-    """One watch. `_events` holds every event after `_floor`, in order."""
+    """One watch that several streams share, and its recent events.
+
+    `_events` holds every event after the position `_floor`, in order.
+    """
 
     def __init__(self, source: Followable, bytes_max: Callable[[], int], bursts: _Bursts) -> None:
         self.readers = 0
         self._positions: dict[object, Position] = {}
-        """How far each connected reader is."""
+        """The position of the last event that each connected reader was given."""
         self._bursts = bursts
         self._burst_size = 0
         self._untrimmed = 0
@@ -136,7 +147,7 @@ class Feed:
 
     @property
     def has_ended(self) -> bool:
-        """Whether its watch has failed or was closed."""
+        """Whether this feed's watch has failed or was closed."""
         return self._task is None or self._task.done()
 
     def close(self) -> None:
@@ -148,7 +159,7 @@ class Feed:
     async def read(
         self, position: Position | None, heartbeat_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the events after a position."""
+        """Yield the events after `position`, and a heartbeat when idle for `heartbeat_s`."""
         reader = object()
         try:
             async with aclosing(self._read(reader, position, heartbeat_s)) as chunks:
@@ -179,7 +190,8 @@ class Feed:
                 with anyio.move_on_after(heartbeat_s):
                     await self._wait()
                     continue
-            has_begun = True  # the first chunk sends the headers
+            # Yield the first chunk even without events, because the HTTP headers wait for it.
+            has_begun = True
             yield chunk or HEARTBEAT
 
     async def _wait(self) -> None:
@@ -209,8 +221,10 @@ class Feed:
                         self._restart(change.revision)
                     elif (unread := unread + self._append(change)) >= _CHUNK_BYTES:
                         unread = 0
-                        await asyncio.sleep(0)  # readers keep pace with a burst
-                    del change  # a snapshot can be large
+                        # Let the readers run, so that they do not fall behind in a burst.
+                        await asyncio.sleep(0)
+                    # A `Resync` can hold a large snapshot, so free it before waiting.
+                    del change
         except folkmoot.FolkmootError as error:
             self._error = error.with_traceback(None)
         except Exception as error:  # noqa: BLE001 - each reader raises it
@@ -239,7 +253,11 @@ class Feed:
         return len(event)
 
     def _trim(self) -> None:
-        """Drop the events beyond the history that no reader needs, or that exceed the budget."""
+        """Drop the oldest events until this feed is within its size limit.
+
+        Events that a connected reader has yet to read are kept beyond that limit, as long as the
+        excess of all feeds fits in `BURST_BYTES`.
+        """
         history = self._bytes_max()
         self._bursts.size -= self._burst_size
         if self._size > history:
@@ -262,7 +280,10 @@ class Feed:
 
 
 class Feeds:
-    """All feeds of one gateway. A feed outlives its last reader, who may reconnect."""
+    """All feeds (shared watches) of one gateway.
+
+    A feed stays open for up to `LINGER_S` after its last reader has left, in case it reconnects.
+    """
 
     def __init__(self, heartbeat_s: float) -> None:
         self._heartbeat_s = heartbeat_s

@@ -1,7 +1,8 @@
 """Cancels waits and streams when their caller disconnects, or when the gateway stops.
 
-Ending one costs about as much as a request. A proxy that restarts drops thousands at once, so they
-are ended a few at a time, and renewals get their turn in between.
+Cancelling a wait or stream costs about as much as serving a request. A reverse proxy that restarts
+drops thousands of connections at once, so those are cancelled a few at a time, and lease renewals
+are served in between.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ class Interruptions:
     def scope(self, disconnected: asyncio.Future[None]) -> Iterator[anyio.CancelScope]:
         """Run a block that is cancelled when the caller disconnects or the gateway stops.
 
-        Check first that neither has happened already.
+        Before calling this, check that neither has happened already.
         """
 
         def abandon(_: object) -> None:
@@ -46,7 +47,7 @@ class Interruptions:
                 self._running.remove(scope)
 
     def stop(self) -> None:
-        """Cancel all blocks."""
+        """Mark the gateway as stopping, and cancel all running waits and streams."""
         self.is_stopping = True
         for scope in self._running:
             scope.cancel()

@@ -1,7 +1,7 @@
 """Acquires grants for HTTP callers. Each belongs to a lease, so the gateway keeps nothing.
 
 The lease is the caller's, or else one that is created for the grant and ends with it. The gateway
-renews only the latter, and only while the request waits.
+automatically renews only the latter, and only until it responds to the request.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ G = TypeVar("G", bound=folkmoot.Grant)
 
 DEFAULT_TTL_S = 10.0
 _WAITING_TTL_MIN_S = 1.0
-"""The minimum TTL with which a waiter's lease is renewed. Shorter renewals would flood the log, and
-a brief pause would cost the waiter its place.
+"""The minimum TTL with which a waiter's lease is renewed. A shorter TTL would flood the Raft log
+with renewals, and a brief pause would cost the waiter its place in the queue.
 """
 _STALE_SHARE = 0.05
 """If an acquisition takes more than this fraction of the TTL, the lease's validity is refreshed
@@ -48,7 +48,7 @@ class Options:
     keep_place: bool = False
     request_key: str | None = None
     is_exclusive: bool = attrs.field(default=True, kw_only=True)
-    """Whether a lease can hold only one such grant."""
+    """Whether a lease can hold only one grant of this resource, as is the case for a lock."""
 
     def __attrs_post_init__(self) -> None:
         if self.lease_id is None and (self.keep_place or self.request_key is not None):
@@ -72,7 +72,7 @@ class Acquisition(Generic[S]):
     call: Call
     options: Options
     obtain: Callable[[folkmoot.Lease, float], Awaitable[S]]
-    """Acquires for a lease, waiting for at most so many seconds."""
+    """Acquires the grant for the given lease, waiting for at most the given number of seconds."""
     detach: Callable[[S, folkmoot.Lease, float | None], DetachedGrant]
 
     async def run(self) -> tuple[S, Leased]:
@@ -90,15 +90,18 @@ class Acquisition(Generic[S]):
             grant = self.detach(subject, lease, ttl_s)
         if time.monotonic() - began > _STALE_SHARE * lease.ttl:
             await self._refresh(grant)
-        # The caller can never learn the grant's ID, so nobody else would release it.
+        # A caller that has disconnected and cannot repeat the request will never learn the grant's
+        # ID. It could not release the grant, so release it here.
         if call.disconnected.done() and not options.is_repeatable:
             await grant.release()
             raise call.interruption()
         return subject, {"id": grant.id, **validity(call, lease, ttl_s)}
 
     async def _with_own_lease(self, ttl_s: float) -> tuple[folkmoot.Lease, S]:
-        """Acquire under a new lease. If it expires first, as in an outage, retry with another
-        lease.
+        """Create a lease, and acquire the grant for it.
+
+        If the lease expires first, as in an outage, retry with a new lease: at least once, and then
+        until the request's wait is over. After that, raise Unavailable.
         """
         wait_until = time.monotonic() + self.options.wait_s
         with suppress(_Lapsed):
@@ -134,7 +137,7 @@ class Acquisition(Generic[S]):
                 renewals.cancel()
 
     async def _refresh(self, grant: DetachedGrant) -> None:
-        """Renew a grant's own lease, or look up the current deadline of the caller's lease.
+        """Renew the lease if it was created for this grant, or else look up its current deadline.
 
         Errors are ignored, because the previous deadline remains valid.
         """
@@ -148,15 +151,16 @@ class Acquisition(Generic[S]):
 
 
 class _Lapsed(Exception):
-    """A grant's own lease passed its deadline before the grant arrived."""
+    """The lease that the gateway created for a grant expired before the grant arrived."""
 
 
 async def acquire(
     call: Call, request: Callable[..., Awaitable[G]], options: Options, refusal: str, **details: Any
 ) -> tuple[G, Granted]:
-    """Acquire with a proxy's method. `refusal` describes the resource if the wait times out.
+    """Acquire a grant by calling `request`, a proxy's method. Return it and the response body.
 
-    `details` are what later operations on the grant need; see `detached_grants.detach`.
+    `refusal`, such as "lock 'a' is held", starts the error message if the wait times out. `details`
+    are settings that later operations on the grant need; see `detached_grants.detach`.
     """
 
     async def obtain(lease: folkmoot.Lease, wait_s: float) -> G:
@@ -182,7 +186,7 @@ async def named_lease(call: Call, lease_id: str | None) -> folkmoot.Lease | None
 
 
 def capped(call: Call, ttl_s: float | None, default_s: float) -> float:
-    """Return the TTL for a grant that owns its lease."""
+    """Return `ttl_s`, or else `default_s`, capped at the gateway's maximum TTL for a grant."""
     most_s = call.gateway.settings.max_ttl_s
     if ttl_s and ttl_s > most_s:
         report_unapplied("grant_ttl", most_s)

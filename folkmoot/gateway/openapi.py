@@ -63,7 +63,8 @@ def complete(document: dict[str, Any]) -> None:
     del schemas["HTTPValidationError"], schemas["ValidationError"]
     for schema in schemas.values():
         for field in schema.get("properties", {}).values():
-            field.pop("default", None)  # openapi-typescript would make the field required
+            # openapi-typescript would treat a field with a default as required.
+            field.pop("default", None)
     schemas["Problem"] = TypeAdapter(ProblemDocument).json_schema()
     for path, operations in document["paths"].items():
         for operation in operations.values():

@@ -36,7 +36,9 @@ _CODEC_ADVICE = {
     "msgpack": "text must be valid Unicode, $map keys text or bytes, and integers at most 64 bits; "
     'send a larger number like {"$float": "1e20"}',
 }
-"""Replaces the client's advice, which is about Python types and arguments."""
+"""Advice for a value that a codec cannot encode, by codec. It replaces the advice in the client
+library's error, which is about Python types and arguments.
+"""
 _LIMIT_ADVICE = (
     (
         re.compile(r"requested permits=(\d+), but the size is (\d+);.*"),
@@ -114,7 +116,8 @@ def problem_of(error: Exception) -> Problem:
             return Problem(501, "needs_upgrade", _NEEDS_UPGRADE)
         case folkmoot.GrantLost() | folkmoot.NotHeld():
             return grant_lost(str(error))
-        case folkmoot.DecodeError():  # only reads return stored values
+        # Only reads decode stored values, so this error is reported as not applied.
+        case folkmoot.DecodeError():
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
         case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
             return invalid(f"{found[1]} value: {_CODEC_ADVICE[found[2]]}")
@@ -160,15 +163,15 @@ def overloaded(what: str, limit: int) -> Problem:
 
 
 def draining(applied: Applied = "no") -> Problem:
-    """Return the problem for a wait or stream that shutdown ends."""
+    """Return the problem for a request that is refused or cancelled because the gateway stops."""
     detail = "this gateway is stopping: retry on another one, where your grants are valid too"
     return Problem(503, "draining", detail, applied=applied, retry_after=1)
 
 
 def disconnected() -> Problem:
-    """Return the problem for a request that will not wait for the cluster.
+    """Return the problem for a `Prefer: fail-fast` request while the cluster is unreachable.
 
-    It closes the connection, so that a TCP load balancer can choose another gateway.
+    The response closes the connection, so that a TCP load balancer can choose another gateway.
     """
     detail = "this gateway is not connected to the cluster: retry, or use another gateway"
     return Problem(503, folkmoot.OperationTimeout.code, detail, headers={"Connection": "close"})

@@ -31,7 +31,7 @@ class Reachability:
         async with self._checking:
             if time.monotonic() >= self._expires_at:
                 self._is_reachable = False
-                # Let every handshake finish: a server logs one that is cut short.
+                # Let every handshake finish: a server logs each handshake that is cut short.
                 await asyncio.gather(*(self._connect(*one) for one in self._addresses()))
                 self._expires_at = time.monotonic() + _CACHE_S
             return self._is_reachable

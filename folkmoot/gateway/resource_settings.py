@@ -21,7 +21,10 @@ _LOGGED_MAX = 1024
 
 
 class SettingsReporter:
-    """Reads settings for responses, and logs the first conflict of each resource."""
+    """Reads a resource's settings for responses, and warns if a caller asked for different ones.
+
+    It warns once per resource, for at most `_LOGGED_MAX` resources.
+    """
 
     def __init__(self) -> None:
         self._logged: set[str] = set()
@@ -29,7 +32,11 @@ class SettingsReporter:
     async def after(
         self, acquisition: Awaitable[T], resource: _Resource, **requested: float | None
     ) -> tuple[T, EffectiveSettings]:
-        """Return an acquisition's result and the settings. A refusal carries them too."""
+        """Await `acquisition`, and return its result with the resource's actual settings.
+
+        The settings are None if they cannot be read. If `acquisition` raises a Problem with a
+        status below 500, they are added to that problem's document.
+        """
         try:
             result = await acquisition
         except Problem as problem:

@@ -28,12 +28,14 @@ logger = loggers.gateway
 _FINISH_S = 2
 """How long requests in flight get at shutdown, both before and after the sessions close."""
 _KEEP_ALIVE_S = 120
-"""Longer than the idle timeouts of common clients and proxies, so that they close first."""
+"""How long an idle HTTP connection stays open. This is longer than the idle timeouts of common
+clients and proxies, so that they close the connection first.
+"""
 
 
 class _Server(uvicorn.Server):
     def capture_signals(self) -> Any:
-        """Leave signals to the caller, which must end waits and streams first."""
+        """Disable uvicorn's signal handlers: waits and streams must end before uvicorn stops."""
         return nullcontext()
 
 

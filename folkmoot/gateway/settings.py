@@ -12,7 +12,7 @@ OPERATIONS_MAX = 100
 
 @attrs.frozen(kw_only=True)
 class Limits:
-    """Bounds on what callers can make one gateway hold."""
+    """Limits on the connections, memory and time that callers can use in one gateway."""
 
     connections: int = 8192
     header_bytes: int = 32 << 10

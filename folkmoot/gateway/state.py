@@ -16,7 +16,7 @@ class Reloaded(Protocol):
 
     @property
     def ends_at(self) -> float:
-        """When the first certificate in use expires, in Unix seconds."""
+        """The earliest expiry of the certificates in use, in Unix seconds."""
 
     def current(self) -> object:
         """Reload the files if they have changed."""

@@ -1,7 +1,7 @@
 """A cookie that authorizes streams, because a browser's `EventSource` cannot send a header.
 
-It holds the caller's token, so any gateway accepts it and reconnections need no new ticket.
-Scripts cannot read it, and no other operation accepts it.
+It holds the caller's token, so any gateway accepts it and a stream can reconnect with the same
+cookie. Scripts cannot read it, and no other operation accepts it.
 """
 
 from urllib.parse import quote, unquote
@@ -10,7 +10,8 @@ from fastapi import Response
 from starlette.requests import cookie_parser
 
 _NAME = "folkmoot_stream"
-# Without a Path, it applies to the directory of the request: /v1, under any prefix of a proxy.
+# Without a Path attribute, a cookie applies to the directory of the URL that set it. That is /v1,
+# including any prefix that a reverse proxy adds.
 _ATTRIBUTES = "HttpOnly; Secure; SameSite=Strict"
 
 

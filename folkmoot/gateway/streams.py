@@ -73,7 +73,10 @@ class EventStream(Response):
 def watch_stream(
     call: Call, key: Hashable, source: Followable, last_event_id: str | None
 ) -> EventStream:
-    """Return a watch's stream. One client's streams with equal keys share a feed."""
+    """Return a response that streams the events of `source` after `last_event_id`.
+
+    Streams share one watch if they have the same client, number format and `key`.
+    """
     position = Position.parse(last_event_id) if last_event_id else None
     feed = call.client, call.to_json, key
     heartbeat_s = _preferred_heartbeat_s(call) or math.inf

@@ -1,4 +1,4 @@
-"""Converts between JSON text and stored values, using the tags of export files."""
+"""Converts between JSON text and stored values, with tags such as `$bytes` as in export files."""
 
 import base64
 import codecs
@@ -20,7 +20,10 @@ from_json = json_form.from_form
 
 
 def _to_json(to_form: ToJson, value: object) -> Any:
-    """Return a value's JSON form. One bad value must not fail a whole listing or stream."""
+    """Return a value's JSON form, or a tagged substitute if it is undecodable or nested too deeply.
+
+    Raising an error instead would fail a whole listing or stream because of one value.
+    """
     if isinstance(value, Undecodable):
         return {json_form.RAW: base64.b64encode(value.data).decode()}
     try:
@@ -52,7 +55,7 @@ def dumps(document: object) -> bytes:
 
 
 def loads(body: bytes) -> Any:
-    """Parse UTF-8, or UTF-16 with a BOM as PowerShell writes it. Raises UsageError."""
+    """Parse JSON in UTF-8, or in UTF-16 with a BOM as PowerShell writes it. Raises UsageError."""
     is_wide = body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         document = json_form.loads(

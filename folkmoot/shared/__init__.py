@@ -4,5 +4,6 @@ A client's `Attachment` keeps a server running, and starts one through `Launcher
 `Host` serves the directory's sockets. File locks (`Layout`) allow one server per directory.
 docs/internals/shared.md describes the protocol and its races.
 
-May import `node`, `admin`, `api.url`, `core`, `transport` and `system`.
+Builds on `node`, `admin`, `offline`, `settings`, `api`, `primitives`, `core`, `transport` and
+`system`.
 """

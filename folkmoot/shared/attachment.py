@@ -27,8 +27,9 @@ SPAWN_WAIT_S = 0.5
 launches one itself, because the other client may be paused.
 """
 TRIAL_WAIT_S = 10.0
-"""How long a client waits for another client's trial replay before it starts its own. Trials take
-turns because each needs as much memory as a server.
+"""How long a client waits for another client's trial before it starts its own. A trial replays a
+copy of the data to test a client's custom machines. Trials take turns because each needs as much
+memory as a server.
 """
 SILENCE_S = 2.0
 """A server that does not reply on its control socket within this time is treated as paused."""
@@ -36,7 +37,7 @@ EXIT_TIMEOUT_S = 10.0
 
 
 class Attachment:
-    """Holds a client's locks, and starts or replaces the server."""
+    """Holds a client's file locks in a shared directory, and starts or replaces its server."""
 
     def __init__(self, root: str, machines: Sequence[type[Machine]] = ()) -> None:
         keyring = os.environ.get("FOLKMOOT_STORAGE_KEYRING", "")
@@ -74,7 +75,11 @@ class Attachment:
             _warn_once(self.layout.root, obstacle)
 
     async def detach(self) -> None:
-        """Release the directory. The last client waits for the background server to exit."""
+        """Release this client's file locks in the directory.
+
+        If the server then stops, as a background server does after its last client, wait up to
+        `EXIT_TIMEOUT_S` for it to exit.
+        """
         layout = self.layout
         with real_time.move_on_after(EXIT_TIMEOUT_S, shield=True), suppress(OSError):
             self._claim.release()
@@ -91,7 +96,8 @@ class Attachment:
         directory.validate(layout.root)
         check_not_replaced(layout.root, may_connect=True)
         if self._last_server is not None:
-            # After a lost log, the running server may still have the data in memory.
+            # If the Raft log was removed or replaced, the running server may still have the data in
+            # memory.
             if not layout.has_lost_log():
                 directory.require_data(layout.root)  # never recreate a deleted directory
         elif not layout.exists():  # fail before creating anything
@@ -135,14 +141,16 @@ class Attachment:
                 except FolkmootError as error:
                     if is_unsuitable:
                         raise
-                    # Only the repair failed: the running server is still usable.
+                    # The server was only being replaced because its installed package had changed
+                    # or vanished. It is still usable.
                     _warn_once(layout.root, str(error))
                     may_upgrade = False
 
     async def _launch(self, mode: Mode, is_launched: Callable[[], bool]) -> bool:
         """Launch a server, unless another client does. Return whether this one did."""
         last, spawn = self._last_server, self.layout.spawn
-        # Clients with all the machines of the previous server, and its release, go first.
+        # If this client lacks a custom machine or the keyring of the previous server, or runs an
+        # older release, it waits until the deadline so that another client can launch first.
         defers = last is not None and (self._own.lacks(last) or self._own.is_older(last))
         now = real_time.deadline_clock()
         deadline = now() + SPAWN_WAIT_S * random.SystemRandom().uniform(1, 2)
@@ -163,7 +171,7 @@ class Attachment:
 
 
 def _is_installed() -> bool:
-    """Whether the installation of this process still exists."""
+    """Whether the Folkmoot package that this process imported still exists on disk."""
     return os.path.exists(__file__)
 
 

@@ -28,7 +28,7 @@ from folkmoot.system.interrupts import on_termination
 log = loggers.server
 
 LOG_BYTES_MAX = 1 << 20
-"""The size at which the log is rotated. One earlier file is kept."""
+"""The size at which `server.log` is rotated. One earlier file is kept."""
 
 
 def load_machines(wanted: Mapping[str, tuple[str, int]]) -> list[type[Machine]]:
@@ -67,7 +67,7 @@ def _config(layout: Layout, keyring: str) -> NodeConfig:
 def run(
     layout: Layout, machines: Sequence[type[Machine]], keyring: str, ready: Callable[[], None]
 ) -> None:
-    """Serve until idle, replaced or terminated. The caller holds STARTING."""
+    """Serve until idle, replaced or terminated. The caller must hold the STARTING file lock."""
     os.chdir("/")
     os.umask(0o077)
     raise_limit()
@@ -89,7 +89,8 @@ def run(
         log.exception("the server failed")
         raise
     finally:
-        # Close the log before the last client returns, since it may then delete the directory.
+        # Close `server.log` now: the last client may delete the directory as soon as it sees that
+        # the server has exited.
         handler.close()
 
 

@@ -1,7 +1,8 @@
-"""The entry point of a background server: detach, win the right to start, report to the launcher.
+"""The entry point of a background server: detach, take the file locks, report to the launcher.
 
-It imports little before it takes its lock, so a redundant server costs little. After an upgrade, a
-client of the previous release may run this code: keep the request and the reports compatible.
+Several clients may launch a server at once. This module imports little before it takes the STARTING
+lock, so the processes that lose that race exit quickly. After an upgrade, a client of the previous
+release may run this code: keep the request and the reports compatible.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ if TYPE_CHECKING:
     from folkmoot.shared.hang_exit import BackgroundLimit
 
 Mode = Literal["start", "replace", "check", "trial"]
-"""`replace` takes over from a running server. `check` only imports the machines, and `trial` also
-replays a copy of the data. Those two take no lock, so code that hangs in them blocks nobody else.
+"""What a launched process does. `start` serves unless a server exists, and `replace` takes over
+from a running server. `check` only imports the custom machines, and `trial` also replays a copy of
+the data. The last two take no file lock, so a machine that hangs in them blocks no server.
 """
 REQUEST_VARIABLE = "_FOLKMOOT_SHARED_SERVER"
 MARKER = b"\nfolkmoot-report "
@@ -30,7 +32,7 @@ _TRACEBACK_CHARACTERS_MAX = 4000
 
 
 def main(request: dict[str, Any]) -> NoReturn:
-    """Run the server that `request` describes."""
+    """Detach, and carry out `request`: run a server, run a trial, or only load custom machines."""
     gc.disable()  # imports create no garbage
     launcher = _detach()
 
@@ -73,7 +75,10 @@ def main(request: dict[str, Any]) -> NoReturn:
 
 
 def _preload() -> dict[str, Any]:
-    """Import the server and return the actual request. Exit as soon as none can come."""
+    """Import the server's modules while waiting for a request on standard input, and return it.
+
+    The process exits at once if the launching client closes the pipe without sending a request.
+    """
     import threading
 
     request: dict[str, Any] = {}
@@ -97,7 +102,10 @@ def _preload() -> dict[str, Any]:
 def _limit_calls(
     request: dict[str, Any], report: Callable[..., None], launcher: int
 ) -> BackgroundLimit:
-    """Limit calls into machines until the process exits. A check or trial ends with `launcher`."""
+    """Enforce the time limit on calls into custom machines until this process exits.
+
+    In the modes `check` and `trial`, also exit once the client has closed the pipe `launcher`.
+    """
     from folkmoot.core.errors import StorageError
     from folkmoot.shared.hang_exit import BackgroundLimit
 
@@ -126,7 +134,7 @@ def _may_start(layout: Layout, mode: Mode) -> bool:
 
 
 def _detach() -> int:
-    """Leave the client's process tree and close its files. Return the pipe to the launcher."""
+    """Leave the client's process tree and close inherited files. Return the pipe for reports."""
     processes.detach()
     launcher, null = os.dup(1), os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, 1)

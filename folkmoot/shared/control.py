@@ -44,7 +44,9 @@ class ServerInfo:
     active version of each custom machine that has resources. Empty before 0.6.0.
     """
     incomplete: bool = False
-    """Whether the server's installation was removed or changed before it had loaded its console."""
+    """Whether the server's installed package was removed or changed before the server had loaded
+    all the files that it may need, such as those of the web console.
+    """
 
     @classmethod
     def of(cls, machines: Iterable[type[Machine]], keyring: str) -> ServerInfo:
@@ -94,7 +96,10 @@ def check_compatible(root: str, own: ServerInfo, server: ServerInfo) -> None:
 
 
 def restart_obstacle(own: ServerInfo, server: ServerInfo) -> str:
-    """Say why a client's own server could not open the data, with the remedy. Empty if it could."""
+    """Explain why the client `own` could not restart `server`, or return an empty string.
+
+    The text includes a remedy. For `folkmoot server`, only the data's feature level is checked.
+    """
     if (level := server.data_needs.get(PROGRAM, 0)) > PROGRAM_LEVEL:
         return (
             f"the data is at feature level {level}, which Folkmoot {own.version} cannot open: "

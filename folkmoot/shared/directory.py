@@ -14,7 +14,8 @@ from folkmoot.system import disk, ownership, volumes
 def validate(root: str) -> None:
     """Raise StorageError unless this process can share `root`, or create it. Changes nothing.
 
-    A remedy must never send only this process to another path, where it would get separate locks.
+    An error message must never advise moving only this process to another path. The process would
+    then use a separate store, whose locks would not exclude the other processes.
     """
     path = Path(os.path.realpath(root))
     nearest = next(one for one in (path, *path.parents) if os.path.exists(one))
@@ -52,7 +53,7 @@ def _advice_for_other_user(path: Path) -> str:
     except OSError:
         names, may_be_store = set(), True
     # Do not suggest a subdirectory to root. Root can write even in a service's private directory,
-    # where the service will create its own store.
+    # and would end up with a different store from the one that the service creates there.
     if not may_be_store and ownership.can_write_in(path) and not ownership.is_root():
         return (
             "run as the owner, or use the same subdirectory in every process, such as "
@@ -89,7 +90,11 @@ def create(layout: Layout) -> None:
 
 
 def sync_parents(root: str) -> None:
-    """Make a new directory's path durable. The client that created it may have died since."""
+    """Sync the ancestors of a new directory, so that its path survives a power cut.
+
+    The server does this because the client that created the directory may have died. It stops at
+    the first ancestor that is on another file system, or that it cannot both read and write.
+    """
     path = Path(root).resolve()
     for parent in path.parents:
         if parent.stat().st_dev != path.stat().st_dev or not os.access(parent, os.R_OK | os.W_OK):

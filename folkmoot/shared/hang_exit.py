@@ -19,11 +19,15 @@ from folkmoot.system.cpu_timers import StallTimer
 
 VARIABLE = "FOLKMOOT_MACHINE_TIMEOUT_S"
 GRACE_S = 5.0
-"""How long the server tries to interrupt an overdue call before it exits."""
+"""How long a call into a custom machine may overrun its time limit before the server exits. If the
+call is a snapshot, restore or import, the server keeps waiting while another process needs it, but
+for an import only until `IMPORT_MAX_S`.
+"""
 NATIVE_GRACE_S = 30.0
-"""The CPU time beyond the limit after which native code that keeps the GIL ends the server.
+"""The CPU time, beyond the machine timeout, for which native code may keep the GIL.
 
-It is generous, because the server cannot find out which call is running that code.
+After that, the server exits. The allowance is generous, because the server cannot find out which
+call is running that code.
 """
 IMPORT_MAX_S = 300.0
 _REMEDY = "Nothing is lost: correct the machine, or go back to its previous code"
@@ -37,7 +41,8 @@ class BackgroundLimit(CallLimit):
     ) -> None:
         """Raises ConfigError if the environment has an invalid limit."""
         super().__init__(_configured_limit(), self._log, on_sample)
-        self._layout = Layout(layout.root)  # this thread needs lock objects of its own
+        # The monitoring thread must not share `FileLock` objects with the main thread.
+        self._layout = Layout(layout.root)
         self._report_failure = report_failure
         self.is_needed: Callable[[], bool] = self.has_clients
         """Returns whether any process is still waiting for this one."""
@@ -46,7 +51,10 @@ class BackgroundLimit(CallLimit):
         )
 
     def has_clients(self) -> bool:
-        """Return whether a process has the directory open, or the server is already stopping."""
+        """Return whether a process has the directory open, or the server is already stopping.
+
+        If neither is true, this takes and keeps the USERS file lock, so new clients must wait.
+        """
         try:
             return not self._layout.users.try_acquire()
         except OSError:

@@ -47,7 +47,11 @@ TAKEOVER_TIMEOUT_S = 30.0
 
 
 async def take_over(layout: Layout) -> None:
-    """Take STARTING and SERVING, asking a background server to exit. Raises DirectoryLocked."""
+    """Take the STARTING and SERVING file locks, asking any running background server to exit.
+
+    Raises DirectoryLocked if `folkmoot server` has the directory, if the locks are not free within
+    `TAKEOVER_TIMEOUT_S`, or if clients still use data that was moved or replaced.
+    """
     with anyio.move_on_after(TAKEOVER_TIMEOUT_S) as waiting:
         while not layout.starting.try_acquire():  # noqa: ASYNC110 - another process
             await anyio.sleep(POLL_S)
@@ -92,7 +96,7 @@ class Host:
         self._termination = Termination()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled. Call `take_over` before starting the node."""
+        """Serve the sockets until cancelled. First call `take_over`, and then start the node."""
         layout, replica = self._layout, self._node.server.replica
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
@@ -135,13 +139,18 @@ class Host:
             self._stopping.set()
 
     def terminate(self, signal_name: str) -> None:
-        """Handle a background server's signal. In a systemd service, the stop may come later."""
+        """Stop a background server after SIGTERM or SIGINT.
+
+        In a systemd service, the server first gives that service's clients time to close.
+        """
         self._termination.signalled(signal_name, anyio.current_time())
         self._stop_if_unneeded()
 
     def _issue_receipts(self, stack: ExitStack, tasks: TaskGroup) -> None:
-        """Enable granting locks without an fsync, if the host allows
-        (docs/internals/unsynced.md).
+        """Let the server grant locks without an fsync, if the system's file locks support that.
+
+        Each client on the `receipts` socket gets a receipt: a descriptor whose file lock records
+        the last acknowledged log index. See docs/internals/unsynced.md.
         """
         layout, server = self._layout, self._node.server
         try:
@@ -178,7 +187,8 @@ class Host:
         else:
             reason = ""
         if reason and self._lost_log.must_stay():
-            # USERS was free only because the file that the clients locked has been replaced.
+            # The Raft log was removed or replaced and clients remain, so keep serving. If USERS was
+            # acquired above, that was only because the file that they locked was replaced too.
             layout.users.release()
             reason = ""
         if reason := reason or self._termination.reason_to_stop(clients, anyio.current_time()):
@@ -233,7 +243,8 @@ class Host:
         if issuer is not None:
             issuer.send(sock)
             self._with_receipt.add(link)
-        with anyio.CancelScope(shield=True):  # until the link owns the socket
+        # Defer cancellation until asyncio owns the socket, which could otherwise leak.
+        with anyio.CancelScope(shield=True):
             await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
 
 

@@ -1,7 +1,8 @@
 """Makes a server independent of the installation that started it, which a deployment may remove.
 
 To start quickly, a server imports only what serving needs. One that keeps running loads the rest in
-a thread. If its installation changes before then, it reports that, and a new client replaces it.
+a thread. If the installed package changes before then, the server reports that on its control
+socket, so that a new client can replace the server.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Installation:
         return not self._is_loaded and _identity() != self._identity
 
     async def load_later(self) -> None:
-        """Load everything once the server has run for `LOAD_DELAY_S`."""
+        """Load the remaining modules after `LOAD_DELAY_S`, unless the package has changed."""
         await anyio.sleep(LOAD_DELAY_S)
         if not self.is_lost:
             await self.load()

@@ -50,10 +50,12 @@ class Launcher:
     async def launch(self, mode: boot.Mode) -> bool:
         """Start a server and wait until it is ready. Return False if another was there first.
 
+        In the modes `check` and `trial`, the process only tests the custom machines, and exits.
         Raises the error that kept the server from starting.
         """
         text = b""
-        for _ in range(_ATTEMPTS):  # it may be killed while it starts
+        # Retry if the process exits without a final report, as when it is killed while starting.
+        for _ in range(_ATTEMPTS):
             output = await self._run(mode)
             match output.report:
                 case ["ready"]:
@@ -70,7 +72,7 @@ class Launcher:
         )
 
     def discard_preloaded(self) -> None:
-        """Let a preloaded server exit if it was not needed."""
+        """Let the server process that was spawned in advance exit, if there is an unused one."""
         if self._preloaded is not None:
             self._preloaded.close()
             self._preloaded = None
@@ -81,8 +83,9 @@ class Launcher:
         reader = spawn(request) if preloaded is None else preloaded.start(request)
         try:
             output = _Output(reader)
-            # Defer cancellation until the server holds STARTING. Before that, a closing client
-            # cannot see that there is a server to wait for.
+            # Defer cancellation until the server first reports, which it does after trying to take
+            # the STARTING file lock. Before that, a closing client cannot see that there is a
+            # server to wait for.
             with real_time.move_on_after(_DETACH_TIMEOUT_S, shield=True):
                 while not output.report and await output.read():
                     pass

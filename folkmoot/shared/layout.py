@@ -21,7 +21,7 @@ _FLAGS = os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW
 
 
 class FileLock:
-    """A non-blocking lock. A forked child drops its copy and leaves the parent's lock intact."""
+    """A non-blocking file lock. A forked child closes its copy, and the parent keeps the lock."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -52,7 +52,9 @@ class FileLock:
         descriptor, self._descriptor = self._descriptor, None
         HELD_LOCKS.discard(self)
         if descriptor is not None:
-            if self._pid == os.getpid():  # a fork made by C code may still have a copy
+            # Unlock explicitly, because a child forked by C code may still have the descriptor. A
+            # child must not unlock, since that would also release its parent's lock.
+            if self._pid == os.getpid():
                 self._unlock(descriptor)
             os.close(descriptor)
 
@@ -97,13 +99,19 @@ class Layout:
         self.log = f"{path}/server.log"
         self.log_lost = f"{path}/LOG_LOST"
         self.users = FileLock(f"{path}/USERS")
-        """Shared by every open client. An idle server holds it exclusively while it exits."""
+        """Every open client holds this lock in shared mode. An idle background server holds it
+        exclusively while it exits, so that new clients wait.
+        """
         self.sessions = FileLock(f"{path}/SESSIONS")
-        """Shared by every client that may have a session."""
+        """Every client that may have a session holds this lock in shared mode. If a starting server
+        finds it free, the clients of all earlier sessions on the socket are gone.
+        """
         self.spawn = FileLock(f"{path}/SPAWN")
         """Held by the client that launches a server. Others ignore it after a short wait."""
         self.trial = FileLock(f"{path}/TRIAL")
-        """Held by the client that tries its machines on a copy of the data. Also advisory."""
+        """Held by a client while it tests its custom machines on a copy of the data. Other clients
+        ignore it after `TRIAL_WAIT_S` (see `attachment.py`).
+        """
         self.starting = ServerLock(f"{path}/STARTING")
         """Held by a server until it accepts connections."""
         self.serving = ServerLock(f"{path}/SERVING")
@@ -116,7 +124,7 @@ class Layout:
         return os.path.isdir(self.path)
 
     def has_lost_log(self) -> bool:
-        """Whether the last server's log was removed or replaced while it had clients."""
+        """Whether the last server's Raft log was removed or replaced while it had clients."""
         return os.path.exists(self.log_lost)
 
     def has_server(self) -> bool:
@@ -124,10 +132,11 @@ class Layout:
         return self.starting.is_held() or self.serving.is_held()  # in the order they are taken
 
     def origin(self) -> str:
-        """Return the origin label of sessions opened through the socket. Requires the data's lock.
+        """Return the origin label, which marks sessions as opened through this directory's socket.
 
         The label is random and stored in the SESSIONS file. A replacement file gets a new label, so
-        finding it unlocked does not cause the older sessions to be treated as dead.
+        finding it unlocked does not cause the older sessions to be treated as dead. The caller must
+        hold the `DirectoryLock`.
         """
         with open(disk.open_file(self.sessions.path, _FLAGS), "r+b") as file:
             if not (token := file.read(4)):
@@ -135,7 +144,11 @@ class Layout:
         return f"unix-{token.hex()}"
 
     def dead_origins(self) -> set[str]:
-        """Return the socket's origin if all of its clients have exited. Call before listening."""
+        """Return a set with the label from `origin()` if no client holds the SESSIONS lock.
+
+        The sessions with that label can then be closed. The set is empty if a client remains, or if
+        the lock cannot be tested. Call this before listening.
+        """
         with suppress(OSError):
             if os.path.exists(self.sessions.path) and self.sessions.try_acquire():
                 self.sessions.release()

@@ -1,4 +1,4 @@
-"""Keeps a shared directory's server in place after its log was removed or replaced.
+"""Keeps a shared directory's server running after its Raft log was removed or replaced.
 
 A new server would read an older log, or none, and grant locks that clients still hold. The running
 server also has the only copy of the data. It therefore stays until its clients have closed, and
@@ -27,13 +27,18 @@ class LostLogKeeper:
         files.on_loss = self._mark
 
     def must_stay(self) -> bool:
-        """Whether the log is lost, while the directory is still in place and has clients."""
+        """Whether the Raft log was removed or replaced in a directory that clients still use.
+
+        False if the directory itself is no longer at its path.
+        """
         return bool(self._files.scan()) and self._is_in_use()
 
     def poll(self, listen: Callable[[], None]) -> None:
-        """Check the log. If it is lost, recreate the server's files, and `listen` again if needed.
+        """Keep the server reachable if its Raft log was removed or replaced.
 
-        The first call after the loss changes nothing, so that `rm -r` can finish.
+        While the directory is in place and has clients, this recreates the LOG_LOST marker and the
+        SERVING lock, and calls `listen` if the sockets were removed or replaced. The first call
+        after the loss recreates nothing, so that `rm -r` can finish.
         """
         layout = self._layout
         self._sockets = self._sockets or self._socket_versions()

@@ -1,8 +1,9 @@
 """Reserving a directory's path while it has clients, even if it is moved or deleted. Linux only.
 
 A new directory at that path would grant the locks that those clients still hold. Each client
-therefore read-locks one byte of the parent directory: the name selects a range, and the inode
-selects the byte in it. Openers only test these locks, so a paused opener blocks nobody.
+therefore read-locks one byte of the parent directory: the data directory's name selects a range,
+and its inode selects the byte in that range. A process that opens the path checks these locks
+without taking an exclusive one, so it blocks nobody if it is paused.
 
 Replacing the files inside the directory has the same effect. Each client therefore also locks a
 byte of the directory itself, which the inode of the file `hard_state` selects. A server that finds
@@ -24,13 +25,17 @@ from folkmoot.system import locks
 
 _RANGE = 1 << 24
 _FILES_START = 1 << 62
-"""The start of the byte range that clients lock in the data directory itself. Process proofs and
-the claims of subdirectories use only lower offsets.
+"""The start of the byte range that clients lock in the data directory itself. The other locks on
+that directory, from `system/mapped_proof.py` and from the `PathClaim` of a subdirectory, use only
+lower offsets.
 """
 
 
 class PathClaim:
-    """One client's reservation. The path is not reserved if its parent cannot be locked."""
+    """One client's file locks that keep a different data directory from being opened at its path.
+
+    They need Linux. The path is not reserved if its parent directory cannot be locked.
+    """
 
     def __init__(self, root: str) -> None:
         self._root = root
@@ -69,8 +74,9 @@ def check_not_replaced(root: str, *, may_connect: bool = False) -> None:
     With `may_connect`, replaced files are no error while the directory's server is running. That
     server still knows the locks, and a client needs it to save the data.
     """
-    # Read the claims before checking the data. Clients claim only existing data, so in this order a
-    # directory that is just being created cannot appear to have lost its data.
+    # Read the clients' byte locks before checking the data. Clients take them only once data
+    # exists, so in this order a directory that is just being created cannot appear to have lost its
+    # data.
     path, files = _claimed_offset(*_range_of(root)), _claimed_offset(root, _FILES_START)
     if path is None and files is None:
         return
@@ -116,7 +122,7 @@ def _range_of(root: str) -> tuple[str, int]:
 
 
 def _offset_of(path: str) -> int:
-    """Return the byte of a range that stands for the file now at `path`, or 0 if there is none."""
+    """Return a lock offset derived from the inode now at `path`, or 0 if there is no such file."""
     try:
         return zlib.crc32(b"%d" % os.stat(path).st_ino) % _RANGE
     except (FileNotFoundError, NotADirectoryError):

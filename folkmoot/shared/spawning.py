@@ -45,9 +45,10 @@ def spawn(request: Mapping[str, object], standard_input: int | None = None) -> i
 
 
 class Preloaded:
-    """A process that imports the server while this one imports the client.
+    """A server process spawned early, so that it imports its modules while the client does too.
 
-    It touches no file until it is given a request, and exits if this process never sends one.
+    It leaves the data directory alone until it is given a request, and exits if this process never
+    sends one.
     """
 
     def __init__(self, layout: Layout) -> None:
@@ -71,7 +72,10 @@ class Preloaded:
         return os.dup(self._reports)
 
     def close(self) -> None:
-        """Let the process exit, unless it was started. Idempotent."""
+        """Close the pipes and release the SPAWN lock. Idempotent.
+
+        The process then exits, unless `start` has sent it a request.
+        """
         self._cleanup.close()
 
 
@@ -80,9 +84,14 @@ _preloaded: dict[str, Preloaded] = {}
 
 @contextmanager
 def preloading(path: str) -> Iterator[None]:
-    """Have a server ready for the block, if the directory is closed and nobody is opening it."""
+    """Spawn a server process in advance, for a client that opens `path` during the block.
+
+    This happens only if this user has shared the directory before, it has no server, and no other
+    client is launching one. Errors are ignored.
+    """
     with ExitStack() as stack:
-        with suppress(Exception):  # opening the directory reports what is wrong
+        # Ignore errors here: the client reports them when it opens the directory.
+        with suppress(Exception):
             layout = Layout(os.path.realpath(path))
             is_ours = ownership.is_own_directory(layout.path)
             if is_ours and not layout.has_server() and layout.spawn.try_acquire():

@@ -34,7 +34,10 @@ DEFAULT_PEER_PORT = 7410
 
 class _StandaloneServer(Server):
     def _check_members(self, present: Configuration) -> None:
-        """A forgotten flag must not move a member of a larger cluster to the default address."""
+        """Also raise ConfigError if the cluster has other members and our peer address has changed.
+
+        Otherwise, forgetting `--address` would move a member to the default loopback address.
+        """
         super()._check_members(present)
         config = self.config
         known = present.members.get(config.node_id)
@@ -47,7 +50,10 @@ class _StandaloneServer(Server):
 
 
 class StandaloneNode(Node):
-    """A node on loopback that replaces the directory's background server, if one is running."""
+    """A node that also serves `shared://` clients, replacing any running background server.
+
+    Its TCP addresses default to loopback. If the directory cannot be shared, it serves only TCP.
+    """
 
     _server_type = _StandaloneServer
 
@@ -58,7 +64,7 @@ class StandaloneNode(Node):
         machines: Sequence[type[Machine]],
         machine_names: Sequence[str] = (),
     ) -> None:
-        """`machine_names` are the "module:Class" names by which a trial imports `machines`."""
+        """`machine_names` are the "module:Class" names by which a subprocess imports `machines`."""
         super().__init__(with_default_addresses(config), machines=machines)
         self._machine_names = machine_names or [
             f"{kind.__module__}:{kind.__name__}" for kind in machines
@@ -93,7 +99,10 @@ class StandaloneNode(Node):
         return await self._stack.__aexit__(kind, error, trace)
 
     async def _try_machines(self) -> None:
-        """Raise unless this code can serve the custom machines of the server that it replaces."""
+        """Replay a copy of the data with this node's machines, and raise if that fails.
+
+        Does nothing unless this node is about to replace a background server with custom machines.
+        """
         server = None
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             while self._layout.has_server() and (server := await query(self._layout)) is None:  # noqa: ASYNC110

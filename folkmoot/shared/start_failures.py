@@ -27,8 +27,9 @@ class StartFailures:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Run a start attempt and record its failure. During a backoff, raise the last error
-        instead.
+        """Run the block as a start attempt. During a backoff, raise the last error instead.
+
+        Any FolkmootError from the block, except DirectoryLocked, counts as a failure.
         """
         if self._error is not None and (delay_s := self._retry_at - boot_clock()) > 0:
             repeated = copy.copy(self._error)
@@ -51,5 +52,5 @@ class StartFailures:
 
 @lru_cache(maxsize=64)
 def failures_of(root: str, code: Hashable) -> StartFailures:
-    """Return the record that this process's clients share if they have the same machines."""
+    """Return this process's failure record for a directory and `code` (machines and keyring)."""
     return StartFailures()

@@ -18,7 +18,7 @@ GRACE_S = 80.0
 
 
 class Termination:
-    """Decides when the server stops. Outside a service, a signal stops it at once."""
+    """Decides when the server stops. Outside a systemd service, a signal stops it at once."""
 
     def __init__(self) -> None:
         self._unit = ServiceUnit.current()
@@ -39,8 +39,9 @@ class Termination:
         if self._unit is None:
             return self._signal
         if not self._signal:
-            # A server that was started while its service was stopping may never get a signal.
-            # The service can also contain the servers of other directories.
+            # A server that was started while its service was stopping may never get a signal. It
+            # therefore stops once only background servers remain in the service, including those of
+            # other directories.
             is_abandoned = self._unit.has_only(PROCESS_LABEL)
             return "the other processes of this service have exited" if is_abandoned else ""
         if self._unit.processes().isdisjoint(client_pids):

@@ -45,7 +45,10 @@ async def open_transport(root: str, machines: Sequence[type[Machine]]) -> AsyncI
 
 
 class _Search:
-    """One search for a server. It outlives connection attempts, which time out sooner."""
+    """One attempt to find or start the directory's server.
+
+    Connection attempts share it, and it continues when one of them times out.
+    """
 
     def __init__(self) -> None:
         self.done = anyio.Event()
@@ -58,7 +61,9 @@ class _SharedTransport(BaseTransport):
         self._attachment, self._receipt = attachment, receipt
         self._search: _Search | None = None
         self._has_lost_tail = False
-        """Whether the last search failed because the disk has lost acknowledged locks."""
+        """Whether the last attempt to start a server failed because the Raft log may have lost lock
+        commands that were acknowledged without an fsync.
+        """
         self._buffer = memoryview(bytearray(256 << 10))
 
     @property
@@ -79,14 +84,16 @@ class _SharedTransport(BaseTransport):
             tasks.start_soon(self._find_server, search)
         await search.done.wait()
         if search.error is not None:
-            # A client without custom machines keeps retrying, unless acknowledged locks were lost:
-            # another process may have the machines that the server needs.
+            # ConnectionLost makes the client keep retrying. That suits a client without custom
+            # machines, since another process may have the machines to start the server. But no
+            # process can start it if the log has lost acknowledged lock commands.
             is_final = self._attachment.has_machines or self._has_lost_tail
             kind = Unavailable if is_final else ConnectionLost
             raise kind(str(search.error)) from search.error
         try:
             sock = await self._receipt.connect()
-            with anyio.CancelScope(shield=True):  # until the link owns the socket
+            # Defer cancellation until `link` owns the socket, which could otherwise leak.
+            with anyio.CancelScope(shield=True):
                 link = await self._link(sock, receiver, frame_bytes_max)
         except (OSError, ValueError) as error:
             raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error

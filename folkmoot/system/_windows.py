@@ -27,7 +27,9 @@ _FILE_SHARE_READ_WRITE, _FILE_ATTRIBUTE_NORMAL = 3, 0x80
 _MOVEFILE_REPLACE_EXISTING, _MOVEFILE_WRITE_THROUGH = 1, 8
 _LOCKFILE_FAIL_IMMEDIATELY, _LOCKFILE_EXCLUSIVE_LOCK = 1, 2
 _LOCK_OFFSET_HIGH = 1 << 16
-"""A lock also blocks reads and writes, so the locked bytes lie 256 TiB into the file."""
+"""The high 32 bits of a lock's offset. A Windows lock also blocks reads and writes of its bytes, so
+the locked bytes lie 256 TiB into the file, beyond any data.
+"""
 _TOKEN_QUERY, _TOKEN_USER = 8, 1
 _OWNER_INFORMATION, _DACL_INFORMATION = 1, 4
 _SID_BUFFER_BYTES = 256
@@ -96,7 +98,10 @@ def replace(old: str, new: str) -> None:
 
 
 def lock(descriptor: int, slot: int = 0, *, shared: bool = False, wait: bool = False) -> bool:
-    """Take one of a file's independent locks. Return False if another handle holds it."""
+    """Lock the byte of a file that `slot` selects. Each slot is an independent lock.
+
+    If another handle holds a conflicting lock, wait if `wait` is set, and otherwise return False.
+    """
     flags = (0 if shared else _LOCKFILE_EXCLUSIVE_LOCK) | (
         0 if wait else _LOCKFILE_FAIL_IMMEDIATELY
     )
@@ -164,7 +169,10 @@ def copy_access_list(old: str, new: str) -> None:
 
 @cache
 def _owner_only(*, inherited: bool) -> c_void_p:
-    """Return a security descriptor that ignores the parent's access list. It is never freed."""
+    """Return a security descriptor that gives only this user access, whatever the parent allows.
+
+    With `inherited`, a directory passes it on to new children. It is cached, and never freed.
+    """
     text, found = f"D:P(A;{'OICI' if inherited else ''};FA;;;{user_sid()})", c_void_p()
     convert = _security.ConvertStringSecurityDescriptorToSecurityDescriptorW
     _check(convert(text, 1, byref(found), None))

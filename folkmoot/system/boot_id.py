@@ -23,7 +23,7 @@ def boot_id() -> bytes:
 
 
 def boot_name() -> str:
-    """Return the UUID that the kernel chose when it started. It is empty on Windows."""
+    """Return the UUID that the kernel chose at boot. It is empty on Windows, or if unreadable."""
     if sys.platform == "darwin":
         from ctypes import CDLL, byref, c_size_t, create_string_buffer
 

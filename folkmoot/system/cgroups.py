@@ -72,7 +72,8 @@ def _free_in(version: _Version, groups: list[Path]) -> Iterator[int]:
         if not text.isdecimal():
             continue
         limit = int(text)
-        if version is _V1 and is_innermost:  # this includes ancestors that a container hides
+        # The hierarchical limit also covers ancestor groups that are hidden from a container.
+        if version is _V1 and is_innermost:
             limit = min(limit, _stat(group).get("hierarchical_memory_limit", limit))
         elif version is _V1 and read_text(group / "memory.use_hierarchy").strip() == "0":
             return
@@ -89,7 +90,7 @@ def _stat(group: Path) -> dict[str, int]:
 
 
 def read_text(path: Path) -> str:
-    """Read a file of /proc or /sys. Return an empty string if the system has none."""
+    """Read a file of /proc or /sys. Return an empty string if it is missing or unreadable."""
     try:
         return path.read_text(errors="surrogateescape")
     except OSError:

@@ -41,7 +41,8 @@ def is_synchronized() -> bool | None:
         import ctypes
 
         time_error = 5
-        state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # zeros: a query
+        # A zeroed `struct timex` makes adjtimex report the clock's state without changing it.
+        state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))
         if state >= 0:
             return state != time_error
     return None

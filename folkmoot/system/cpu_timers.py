@@ -25,7 +25,8 @@ def ticking(
     """Run `handler` in the main thread after each `interval_s` of CPU time during the block.
 
     Yields a function with which another thread can trigger the handler at once. Except on Windows,
-    that also interrupts a blocking system call.
+    that also interrupts a blocking system call. Windows has no CPU timer, so only this function
+    runs the handler there.
     """
     if sys.platform == "win32":
         previous = signal.signal(signal.SIGABRT, handler)
@@ -47,7 +48,8 @@ class StallTimer:
     """Writes all stacks to a file if the process computes for `limit_s` without a `restart`.
 
     It needs no Python code to run, so it works while native code keeps the GIL and ignores signals.
-    With `is_fatal`, the process then ends. It does nothing if a profiler is using the same timer.
+    With `is_fatal`, the process then ends. It does nothing on Windows, or if a profiler is using
+    the same timer.
     """
 
     def __init__(self, limit_s: float, path: str = "", *, is_fatal: bool = False) -> None:

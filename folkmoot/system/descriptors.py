@@ -10,7 +10,8 @@ import contextlib
 import os
 import sys
 
-if sys.platform != "win32":  # there, sockets do not count towards any such limit
+# Windows has no `resource` module, and its sockets do not count towards a descriptor limit.
+if sys.platform != "win32":
     import resource
 
 UNLIMITED = 1 << 31
@@ -44,7 +45,7 @@ def room_for_links() -> int:
 
 
 def is_one_of_the_last(descriptor: int) -> bool:
-    """Whether a new descriptor lies in the last half of the reserve.
+    """Whether a new descriptor is in the upper half of the range reserved below the process limit.
 
     The system assigns the lowest free number, so all lower descriptors are in use. The first half
     of the reserve is available to connections that stay open only until they are refused.

@@ -23,7 +23,7 @@ if sys.platform == "win32":
         return _windows.retrying(lambda: _windows.open_file(name, flags, private=private))
 
     def open_directory(path: StrPath, flags: int = 0) -> int | None:
-        """Return None: a directory has no descriptor here."""
+        """Return None: a directory has no descriptor on Windows."""
         return None
 
     def read_at(descriptor: int, size_bytes: int, offset: int, /) -> bytes:
@@ -37,7 +37,7 @@ if sys.platform == "win32":
         return os.write(descriptor, data)
 
     def replace(old: StrPath, new: StrPath) -> None:
-        """Rename a closed file durably, because a directory cannot be synced."""
+        """Rename a closed file, and wait until that is durable: Windows cannot sync a directory."""
         _windows.retrying(lambda: _windows.replace(os.fspath(old), os.fspath(new)))
 
     def remove(path: StrPath) -> None:
@@ -79,11 +79,13 @@ else:
 
 def sync(descriptor: int) -> None:
     """Make a file's contents and metadata durable."""
-    if sys.platform == "darwin":  # there, fsync stops at the drive's cache
+    # On macOS, fsync does not flush the drive's cache, but F_FULLFSYNC does.
+    if sys.platform == "darwin":
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            # After an I/O error, a second sync could succeed although the data is lost.
+            # Fall back to fsync only if F_FULLFSYNC is unsupported. After an I/O error, a second
+            # sync could succeed although the data is lost.
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
                 raise
         else:
@@ -100,7 +102,7 @@ def sync_data(descriptor: int) -> None:
 
 
 def sync_directory(path: StrPath) -> None:
-    """Make the names in a directory durable."""
+    """Make the names in a directory durable. Does nothing on Windows."""
     if (descriptor := open_directory(path)) is not None:
         try:
             sync(descriptor)
@@ -116,7 +118,7 @@ def is_at(descriptor: int, path: StrPath) -> bool:
 
 
 def try_exchange(one: StrPath, other: StrPath) -> bool:
-    """Swap two names atomically. Return False if the system or the file system cannot."""
+    """Swap two names atomically. Return False if that is unsupported or fails."""
     if sys.platform == "linux":
         import ctypes
 

@@ -28,7 +28,10 @@ else:
             self.socket = sock
 
         async def admit(self, sock: socket.socket) -> int:
-            """Return the peer's process ID, or 0 if unknown. Raises OSError for another user."""
+            """Return the peer's process ID, or 0 if unknown.
+
+            On Linux, raises OSError for another user. Elsewhere, only file permissions apply.
+            """
             return unix_sockets.check_peer(sock)
 
     @contextmanager

@@ -21,7 +21,7 @@ _WINSOCK = {
 
 
 def error_text(error: OSError) -> str:
-    """Like `os.strerror`, which knows neither Winsock's numbers nor those of Win32."""
+    """Describe an error like `os.strerror`, but also handle Winsock and Win32 error numbers."""
     number = error.errno or 0
     if number < _WINSOCK_FIRST and not getattr(error, "winerror", None):
         return strerror(number)

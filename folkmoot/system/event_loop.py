@@ -71,7 +71,10 @@ async def receive(sock: socket.socket, size_bytes_max: int) -> bytes:
 
 
 def waker(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> Callable[[], object]:
-    """Return a function with which any thread makes the loop run `callback`. Calls may merge."""
+    """Return a function that any thread can call to make the loop run `callback`.
+
+    Several calls in quick succession may run `callback` only once.
+    """
     # An eventfd is about a third faster than `call_soon_threadsafe`.
     if sys.platform == "linux" and hasattr(os, "eventfd"):
         descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)

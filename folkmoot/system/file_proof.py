@@ -1,4 +1,4 @@
-"""Process proofs for macOS and Windows: one locked file for each session.
+"""Proofs that a session's process is alive, for macOS and Windows: one locked file per session.
 
 On macOS, the lock is held through a descriptor. A fork made by C code therefore delays the end of
 the proof, and code that closes the descriptor or deletes the file ends it early.
@@ -16,9 +16,11 @@ from folkmoot.system import disk, locks
 from folkmoot.system.processes import at_fork
 
 PROOF_FILE = ".processes"
-"""The subdirectory with the files. It is outside `.shared`, which users may delete."""
+"""The directory of the sessions' lock files. It is outside `.shared`, which users may delete."""
 _NEW_S = 60.0
-"""Cleanup skips proof files younger than this, because their process may be about to lock them."""
+"""Cleanup skips a session's lock file if it is younger than this, because the process that created
+the file may be about to lock it.
+"""
 
 
 class ProcessProof:
@@ -39,7 +41,10 @@ class ProcessProof:
             raise
 
     def release(self) -> None:
-        """End the proof. Idempotent. A forked child only closes its copy of the descriptor."""
+        """Unlock and remove the session's file. Idempotent.
+
+        A forked child only closes its copy of the descriptor.
+        """
         file, self._file = self._file, None
         _HELD.discard(self)
         if file is not None:
@@ -54,7 +59,7 @@ class ProcessProof:
 
 
 class ProofReader:
-    """Tests the proofs in one data directory, and removes the files of those that have ended."""
+    """Tests which sessions' processes still hold their lock files, and removes unlocked files."""
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.path.realpath(root)
@@ -64,8 +69,9 @@ class ProofReader:
             self._remove_abandoned()
 
     def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
-        """Return the secret hashes whose proofs are held, or None if that cannot be determined
-        now.
+        """Return the secret hashes of the given sessions whose processes still hold their locks.
+
+        Returns None if the locks cannot be tested, or if the data directory was moved or replaced.
         """
         with suppress(OSError):
             found = {one for one in secret_hashes if _keep_if_held(_path_of(self._root, one))}
@@ -86,7 +92,7 @@ def _path_of(root: str, secret_hash: bytes) -> str:
 
 
 def _keep_if_held(path: str) -> bool:
-    """Return whether a proof is held. If it is not, remove its file."""
+    """Return whether a process has locked the file at `path`. If none has, remove the file."""
     with suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
         if locks.is_locked(file.fileno()):
             return True

@@ -11,7 +11,8 @@ estimate starts from the smallest of these:
 When memory is low, the unused part of the process's own heap is added (`Heap`). Python reuses freed
 memory but seldom returns it to the system, so a server that was once low would otherwise stay low
 until it restarts. That memory may be too fragmented to use, so the addition is capped at the amount
-that the system has left. Writes thus always leave half of the reserve free.
+that the system has left. The estimate is thus at most twice that amount: while it exceeds the
+server's memory reserve, at least half of the reserve is really free.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class FreeMemory:
         self._count_at = 0.0
 
     def __call__(self) -> int | None:
-        """Return the current estimate. This reads a few small files in /proc and /sys."""
+        """Return the estimate, from a few small files in /proc and /sys. None except on Linux."""
         if sys.platform != "linux":  # macOS and Windows grow their swap space on demand
             return None
         left = min(

@@ -32,7 +32,10 @@ def signal_thread(thread_id: int, number: int) -> None:
 
 
 async def on_termination(handler: Callable[[str], None]) -> None:
-    """In a daemon, pass the name of each SIGTERM and SIGINT to `handler`, until cancelled."""
+    """In a daemon, pass the name of each SIGTERM and SIGINT to `handler`, until cancelled.
+
+    On Windows, this returns at once.
+    """
     if sys.platform != "win32":
         import anyio
 
@@ -70,7 +73,9 @@ def cancel_alarm(handler: Callable[..., object]) -> None:
 
 
 LOCK_WAIT_S = 0.2 if sys.platform == "win32" else -1
-"""The timeout that lets Ctrl-C interrupt a wait for a lock. Windows handles it between waits."""
+"""The timeout for each attempt to acquire a thread lock. Windows handles Ctrl-C only between
+attempts. Elsewhere a signal interrupts the wait, so the value is -1, for no timeout.
+"""
 
 
 def is_from_signal(error: BaseException) -> bool:
@@ -86,10 +91,11 @@ def is_from_signal(error: BaseException) -> bool:
 
 
 def is_from_signal_in_child(error: BaseException, *, is_stopping: bool) -> bool:
-    """Return whether a process pool has passed on an exit that a signal handler raised there.
+    """Return whether `error` was raised by a signal handler in a worker of a process pool.
 
-    A forked child inherits our handlers, and only the text of its traceback arrives here. A handler
-    may have uninstalled itself, so every exit of a child counts while this process `is_stopping`.
+    A forked worker inherits our handlers, so this looks for them in the text of its traceback. A
+    handler may have uninstalled itself, so while this process `is_stopping`, any error from a
+    worker counts.
     """
     if not type(error.__cause__).__name__.endswith("RemoteTraceback"):
         return False
@@ -105,7 +111,8 @@ def _handler_codes() -> list[CodeType]:
 def _is_handler(frame: FrameType, interrupted: FrameType) -> bool:
     import inspect
 
-    # A handler may have uninstalled itself, but it was passed the frame that it interrupted.
+    # A handler may have uninstalled itself, so also recognize it by its arguments: Python passes
+    # every signal handler the frame that it interrupted.
     names, rest, _, values = inspect.getargvalues(frame)
     extra = values.get(rest or "")
     arguments = [*map(values.get, names), *(extra if isinstance(extra, tuple) else ())]

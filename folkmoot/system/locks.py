@@ -19,36 +19,39 @@ if sys.platform == "win32":
     from folkmoot.system import _windows
 
     _SIGNS = range(1, 4)
-    """Windows can test a lock only by taking it. Slot 0 therefore provides the exclusion, and its
-    holder also takes any one of these slots. Testers try them one by one, so a tester that is
-    paused obstructs only one."""
+    """The slots (lockable bytes) that show other processes that a file is locked.
+
+    Windows can test a lock only by taking it, which could block the next holder. The holder
+    therefore takes slot 0 for exclusion, and any one of these slots as a sign. Testers try only
+    these slots, one at a time, so a paused tester blocks only one of them.
+    """
 
     def try_lock(descriptor: int, *, shared: bool = False) -> bool:
-        """Take an ordinary lock, unless that would have to wait."""
+        """Try to lock the file without waiting, and return whether that succeeded."""
         return _windows.lock(descriptor, shared=shared)
 
     def lock(descriptor: int) -> None:
-        """Wait for an exclusive ordinary lock."""
+        """Lock the file exclusively, waiting if necessary."""
         _windows.lock(descriptor, wait=True)
 
     def unlock(descriptor: int) -> None:
-        """Release an ordinary lock, if it is held."""
+        """Release the lock from `lock` or `try_lock`, if it is held."""
         _windows.unlock(descriptor)
 
     def try_lock_visibly(descriptor: int) -> bool:
-        """Take a visible lock, unless that would have to wait."""
+        """Try to take an exclusive lock that other processes can test with `is_locked_visibly`."""
         if try_lock(descriptor) and any(_windows.lock(descriptor, slot) for slot in _SIGNS):
             return True
         unlock(descriptor)
         return False
 
     def unlock_visibly(descriptor: int) -> None:
-        """Release a visible lock, if it is held."""
+        """Release the lock from `try_lock_visibly`, if it is held."""
         for slot in 0, *_SIGNS:
             _windows.unlock(descriptor, slot)
 
     def is_locked_visibly(descriptor: int) -> bool:
-        """Whether a visible lock is held."""
+        """Whether the file is locked through `try_lock_visibly`."""
         for slot in _SIGNS:
             if not _windows.lock(descriptor, slot, shared=True):
                 return True
@@ -59,28 +62,31 @@ else:
     import fcntl
 
     def try_lock(descriptor: int, *, shared: bool = False) -> bool:
-        """Take an ordinary lock, unless that would have to wait."""
+        """Try to lock the file without waiting, and return whether that succeeded."""
         kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
         return _is_granted(fcntl.flock, descriptor, kind | fcntl.LOCK_NB)
 
     def lock(descriptor: int) -> None:
-        """Wait for an exclusive ordinary lock."""
+        """Lock the file exclusively, waiting if necessary."""
         fcntl.flock(descriptor, fcntl.LOCK_EX)
 
     def unlock(descriptor: int) -> None:
-        """Release an ordinary lock, also for the forks that share it."""
+        """Release the lock from `lock` or `try_lock`, also for forked processes that share it."""
         fcntl.flock(descriptor, fcntl.LOCK_UN)
 
     def try_lock_visibly(descriptor: int) -> bool:
-        """Take a visible lock. Closing any of this process's descriptors for the file ends it."""
+        """Try to take an exclusive lock that other processes can test with `is_locked_visibly`.
+
+        Closing any of this process's descriptors for the file releases the lock.
+        """
         return _is_granted(fcntl.lockf, descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def unlock_visibly(descriptor: int) -> None:
-        """Release a visible lock, if it is held."""
+        """Release the lock from `try_lock_visibly`, if it is held."""
         fcntl.lockf(descriptor, fcntl.LOCK_UN)
 
     def is_locked_visibly(descriptor: int) -> bool:
-        """Whether another process holds a visible lock."""
+        """Whether another process has locked the file through `try_lock_visibly`."""
         return not _is_granted(os.lockf, descriptor, os.F_TEST, 0)
 
     def _is_granted(request: Callable[..., object], *arguments: int) -> bool:
@@ -94,7 +100,10 @@ else:
 
 
 def is_locked(descriptor: int) -> bool:
-    """Whether another open file has an exclusive ordinary lock. Briefly takes a shared one."""
+    """Whether another open file holds an exclusive lock from `lock` or `try_lock`.
+
+    The test briefly takes a shared lock.
+    """
     if is_free := try_lock(descriptor, shared=True):
         unlock(descriptor)
     return not is_free
@@ -113,12 +122,12 @@ def open_for_byte_locks(directory: str) -> int:
 
 
 def lock_byte(descriptor: int, byte: int) -> None:
-    """Take a byte lock, which belongs to the open file."""
+    """Take a shared lock on one byte. It belongs to the open file description, not the process."""
     _byte_request(descriptor, _F_OFD_SETLK, _F_RDLCK, byte, 1)
 
 
 def lock_bytes(descriptor: int, start: int, count: int) -> None:
-    """Take byte locks on a range. They merge with those that the open file already has."""
+    """Take a shared lock on a byte range. It merges with this open file's overlapping locks."""
     _byte_request(descriptor, _F_OFD_SETLK, _F_RDLCK, start, count)
 
 

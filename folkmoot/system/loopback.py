@@ -34,7 +34,7 @@ connections cannot lock the owner out.
 
 _HOST = "127.0.0.1"
 _BYTES = 32
-"""The size of a secret, a challenge and a proof."""
+"""The size of a secret, a challenge and an HMAC."""
 _ADDRESS = struct.Struct(f">H{_BYTES}s")
 _HELLO = struct.Struct(f">{_BYTES}sI")
 
@@ -74,10 +74,12 @@ def listening(path: str) -> Iterator[Listener]:
         sock.setblocking(False)
         sock.listen(socket.SOMAXCONN)
         with suppress(FileNotFoundError):
-            disk.remove(path)  # it may be a copy that other users can read
+            # Do not reuse an existing file: it may be a copy that other users can read.
+            disk.remove(path)
         file, secret = disk.open_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL), os.urandom(_BYTES)
         try:
-            locks.lock(file)  # clients do not touch the lock of an empty file
+            # No client can block this, because clients test the lock only once the file has data.
+            locks.lock(file)
             os.write(file, _ADDRESS.pack(sock.getsockname()[1], secret))
             yield Listener(sock, secret)
         finally:

@@ -1,4 +1,4 @@
-"""Process proofs for Linux: one locked byte of a common file for each session.
+"""Proofs that a session's process is alive, for Linux: each locks one byte of a common file.
 
 The lock is kept alive only by a memory mapping that children do not inherit. Unlike a lock that is
 held through a descriptor, it therefore neither passes to a fork nor ends when other code closes
@@ -8,8 +8,8 @@ On overlayfs, a mapping may refer only to the underlying file, and then keeps no
 keeps its descriptor open there. A fork made by C code then delays the end of a killed process's
 proof, and code that closes the descriptor can end the proof early.
 
-A second lock, on the data directory itself, records which file holds the first. It decides only if
-that file was deleted or replaced.
+A second lock, on the data directory itself, records which file holds the first. The second lock
+counts as proof only if that file was deleted or replaced.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ from folkmoot.system.processes import at_fork
 PROOF_FILE = ".shared/PROCESSES"
 
 _RANGE = 1 << 24
-"""The bytes that one proof can lock in the directory. The file's inode selects one of them."""
+"""The size of each session's range of lock offsets. In the data directory, the session locks the
+one byte of its range that the inode of `PROOF_FILE` selects.
+"""
 _PROT_NONE, _MAP_SHARED, _MADV_DONTFORK = 0, 1, 10
 
 
@@ -39,7 +41,7 @@ class ProcessProof:
         self._pid = os.getpid()
         self._address: int | None = None
         self._file: int | None = None
-        """The descriptor that holds the lock, if the mapping cannot."""
+        """The descriptor that keeps the lock where a memory mapping cannot, as on overlayfs."""
         self._directory: int | None = locks.open_for_byte_locks(root)
         _HELD.add(self)
         try:
@@ -65,7 +67,10 @@ class ProcessProof:
         locks.lock_byte(directory, recorded)
 
     def release(self) -> None:
-        """End the proof. Idempotent. A forked child only closes its copies of the descriptors."""
+        """Release the file locks that show that this process is running. Idempotent.
+
+        A forked child only closes its copies of the descriptors.
+        """
         directory, self._directory = self._directory, None
         file, self._file = self._file, None
         address, self._address = self._address, None
@@ -75,7 +80,8 @@ class ProcessProof:
                 _libc().munmap(address, 1)
             if file is not None:
                 with suppress(OSError):
-                    locks.unlock_bytes(file)  # a fork made by C code may still have a copy
+                    # Closing is not enough: a child forked by C code may have the descriptor.
+                    locks.unlock_bytes(file)
         for descriptor in file, directory:
             if descriptor is not None:
                 with suppress(OSError):
@@ -83,7 +89,7 @@ class ProcessProof:
 
 
 class ProofReader:
-    """Tests the proofs in one data directory, without taking any lock."""
+    """Tests which sessions' processes still hold their file locks, without taking any lock."""
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.path.realpath(root)
@@ -92,8 +98,9 @@ class ProofReader:
             self._identity = os.stat(root)
 
     def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
-        """Return the secret hashes whose proofs are held, or None if that cannot be determined
-        now.
+        """Return the secret hashes of the given sessions whose processes still hold their locks.
+
+        Returns None if the locks cannot be tested, or if the data directory was moved or replaced.
         """
         with suppress(OSError), ExitStack() as stack:
             directory = locks.open_for_byte_locks(self._root)
@@ -107,8 +114,8 @@ class ProofReader:
 def _is_held(directory: int, file: int | None, start: int) -> bool:
     if file is not None and _locked_byte(file, start) is not None:
         return True
-    # A fork may have inherited the lock on the directory. That lock therefore counts only if the
-    # proof file that it records was deleted or replaced.
+    # A forked child may keep the lock on the directory after the session's process has died. That
+    # lock therefore counts only if the proof file that it records was deleted or replaced.
     recorded = _locked_byte(directory, start)
     return recorded is not None and (file is None or recorded != start + _offset_of(file))
 

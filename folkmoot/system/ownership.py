@@ -31,7 +31,10 @@ def is_root() -> bool:
 
 
 def other_owner(path: disk.StrPath) -> str | None:
-    """Name the owner of a file, unless that is this process's user."""
+    """Name the owner of a file, or return None if that is this process's user.
+
+    On Windows, a file of the Administrators group also counts as this user's.
+    """
     if sys.platform == "win32":
         sid = _windows.owner_sid(os.fspath(path))
         if sid in (None, _EVERYONE):
@@ -51,7 +54,7 @@ def is_own_directory(path: disk.StrPath) -> bool:
 
 
 def can_write_in(directory: Path) -> bool:
-    """Whether this process may create files there. On Windows, only an attempt finds out."""
+    """Whether this process may create files in `directory`. Ignores Windows access lists."""
     return os.access(directory, os.W_OK | os.X_OK, effective_ids=sys.platform != "win32")
 
 
@@ -64,7 +67,7 @@ def make_private(directory: Path) -> None:
 
 
 def is_open_to_all(mode: int) -> bool:
-    """Whether a file's mode gives all users access. On Windows, the mode does not show that."""
+    """Whether a file's mode gives all users access. Always False on Windows."""
     return sys.platform != "win32" and bool(mode & stat.S_IRWXO)
 
 
@@ -144,7 +147,8 @@ def permission_advice(denied: Path, root: Path) -> str:
     problem = f"{nearest} belongs to uid {owner}, and this process runs as uid {me}"
     if is_inside:
         return f"{problem}: run as that user, or run `chown -R {me} {where}` as root"
-    # The directory `root` may already exist out of sight, so do not advise creating it.
+    # The directory `root` may already exist below one that this process cannot enter, so do not
+    # advise creating it.
     if not os.access(nearest, os.X_OK, effective_ids=True):
         return f"{problem}: run as that user, or give uid {me} access to {nearest}"
     create = f"install -d -o {me} {shlex.quote(str(root))}"

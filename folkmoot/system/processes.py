@@ -30,7 +30,7 @@ if sys.platform == "win32":
         variables: Mapping[str, str],
         streams: tuple[int | None, int],
     ) -> Callable[[], object]:
-        """Run Python code with no console, and outside this process's job if that is allowed."""
+        """Run Python code with no console, and outside our Windows job object if possible."""
         command = [python, "-P", "-c", program, *arguments]
         source, output = subprocess.DEVNULL if streams[0] is None else streams[0], streams[1]
 
@@ -85,7 +85,8 @@ else:
     ) -> Callable[[], object]:
         """Run Python code that may outlive this process. The code must call `detach`.
 
-        `streams` are its input and its output. Call the result in a thread, to reap the process.
+        `streams` are the descriptors for its input (None for no input) and its output. Returns a
+        blocking function that reaps the process; call it in a thread.
         """
         source, output = streams
         # Not every build of Python has posix_spawn(setsid=True).
@@ -177,8 +178,9 @@ async def wait_for_pipe(descriptor: int, sleep: Callable[[float], Awaitable[None
 
 
 def is_running(pid: int) -> bool:
-    """Whether a process of any user has this ID."""
-    if sys.platform == "win32":  # there, signal 0 is Ctrl-C
+    """Whether a process of any user has this ID. On Linux, a zombie does not count."""
+    # On Windows, `os.kill(pid, 0)` would send Ctrl-C instead of testing for the process.
+    if sys.platform == "win32":
         import psutil
 
         return bool(psutil.pid_exists(pid))

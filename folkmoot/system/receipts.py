@@ -1,7 +1,8 @@
 """Receipts: a number that the kernel keeps for as long as any process has a certain descriptor.
 
-The number is the last byte of a lock that belongs to an open file. Passing the descriptor over a
-Unix socket lets the lock outlive its issuer. Only Linux has such locks.
+A server uses a receipt to record the last log index that it acknowledged without an fsync. The
+number is the offset of the last byte of a lock that belongs to an open file. Passing the descriptor
+over a Unix socket lets the lock outlive its issuer. Only Linux has such locks.
 """
 
 from __future__ import annotations
@@ -14,17 +15,17 @@ import sys
 from folkmoot.system import disk, locks
 
 REMEDY = "stop all processes that have the directory open before starting any"
-"""The end of the error message of a server that refuses to start because of outstanding receipts.
-Clients recognize the error by this text.
+"""The end of the error message of a server that refuses to start because its log may lack entries
+that were acknowledged to clients that are still running. Clients recognize the error by this text.
 """
 _DESCRIPTOR_BYTES = 4
 
 
 class ReceiptIssuer:
-    """Holds the receipt lock on one file, and extends the lock to increase the receipt's number."""
+    """Records a number in the kernel as a receipt: a lock on a file's bytes 0 to that number."""
 
     def __init__(self, path: str) -> None:
-        """Raises OSError unless the system and the file system support receipts."""
+        """Raises OSError unless the system and the file system support the byte-range lock."""
         self._descriptor = disk.open_file(path, os.O_RDONLY)
         try:
             self.raise_to(1)
@@ -35,22 +36,18 @@ class ReceiptIssuer:
             raise
 
     def raise_to(self, number: int) -> None:
-        """Increase the receipt's number, also for all processes that hold a copy. Raises
-        OSError.
-        """
+        """Extend the lock to byte `number`, for all holders of the descriptor. Raises OSError."""
         if self._descriptor < 0:
             raise OSError(errno.EBADF, "the issuer is closed")
         locks.lock_bytes(self._descriptor, 0, number + 1)
 
     def send(self, sock: socket.socket) -> None:
-        """Send the receipt's descriptor with the first byte of a new connection. Raises OSError."""
+        """Send the locked descriptor with the first byte of a new connection. Raises OSError."""
         if sys.platform == "linux":
             socket.send_fds(sock, [b"\0"], [self._descriptor])
 
     def close(self) -> None:
-        """Close the descriptor without unlocking, which would also end other processes'
-        receipts.
-        """
+        """Close the descriptor without unlocking, so that the clients' copies keep the lock."""
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
 
@@ -66,7 +63,10 @@ def receive(sock: socket.socket) -> int:
 
 
 def reaches_beyond(path: str, number: int) -> bool | None:
-    """Whether any process has a receipt for a higher number. None if that is unknown."""
+    """Whether a lock from `ReceiptIssuer` on `path` extends beyond byte `number`.
+
+    Returns False if the system has no such locks, and None if the answer is unknown.
+    """
     if not locks.HAS_BYTE_LOCKS:
         return False
     try:
@@ -77,4 +77,6 @@ def reaches_beyond(path: str, number: int) -> bool | None:
         return False if is_unsupported else None
     if found is None:
         return False
-    return True if found else None  # another program's lock on the whole file may hide a receipt
+    # An empty range is another program's lock on the whole file. That may hide our byte-range lock
+    # (the receipt), so the answer is unknown.
+    return True if found else None

@@ -53,5 +53,6 @@ def _service_groups() -> Iterator[Path]:
         if units and units[0].suffix == ".service":
             yield from (top / mount / units[0] for mount in _MOUNTS.get(hierarchy, ()))
         elif line == "0::/" and "INVOCATION_ID" in os.environ and read_text(top / "cgroup.type"):
-            # ProtectControlGroups=private shows the service as the root. The real root has no type.
+            # ProtectControlGroups=private shows the service as the root. The real root cgroup has
+            # no `cgroup.type` file.
             yield top

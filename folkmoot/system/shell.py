@@ -23,7 +23,7 @@ def use_utf8() -> None:
 
 
 def has_lost_reader(descriptor: int) -> bool:
-    """Whether this is a pipe whose other end is closed. On Windows, only a write finds out."""
+    """Whether this is a pipe whose other end is closed. Always False on Windows."""
     if sys.platform == "win32":
         return False
     output = select.poll()

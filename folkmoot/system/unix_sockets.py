@@ -47,7 +47,10 @@ def receive_descriptors(sock: socket.socket) -> list[int]:
 
 @contextmanager
 def listening(path: str) -> Iterator[socket.socket]:
-    """Listen at `path`, replacing a dead server's socket. The caller must hold the data's lock."""
+    """Listen at `path`, replacing a dead server's socket.
+
+    The caller must hold the data directory's lock, which ensures that no live server uses `path`.
+    """
     with _new_socket() as sock:
         with suppress(FileNotFoundError):
             os.unlink(path)
@@ -55,7 +58,8 @@ def listening(path: str) -> Iterator[socket.socket]:
             sock.bind(address)
         try:
             os.chmod(path, 0o600)
-        except OSError:  # virtiofs refuses it. A private directory protects the socket as well.
+        # virtiofs refuses chmod on a socket. That is harmless if the directory is private.
+        except OSError:
             if os.stat(os.path.dirname(path)).st_mode & 0o077:
                 raise
         bound = os.stat(path)
@@ -70,7 +74,11 @@ def listening(path: str) -> Iterator[socket.socket]:
 
 
 def check_peer(sock: socket.socket) -> int:
-    """Return the peer's process ID, or 0 if unknown. Raises PermissionError for another user."""
+    """Return the peer's process ID, or 0 if unknown.
+
+    On Linux, raises PermissionError if the peer runs as another user. Elsewhere, it returns 0
+    without checking.
+    """
     if sys.platform != "linux":
         return 0  # file permissions still apply
     packed = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
@@ -92,7 +100,7 @@ def _new_socket() -> socket.socket:
 
 @contextmanager
 def _shortened(path: str) -> Iterator[str]:
-    """Yield another path to the same file, which fits into a socket address."""
+    """Yield `path` if it fits into a socket address, or else a shorter path to the same file."""
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
         yield path

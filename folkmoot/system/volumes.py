@@ -20,10 +20,10 @@ _HOST_FOLDERS = frozenset(
 )
 """Folders that a virtual machine, such as Docker Desktop's, shares with its host."""
 DOUBTFUL = _NETWORK | _MACOS_REMOTE | _HOST_FOLDERS
-"""File systems whose locks may not exclude, or whose syncs may not reach the disk."""
+"""File systems whose locks may not exclude other processes, or whose syncs may not be durable."""
 UNSHAREABLE = frozenset[str]() if sys.platform == "darwin" else _NETWORK
-"""The file systems that `shared://` refuses. On macOS there are none, because earlier releases
-accepted them all there.
+"""The file systems that `shared://` refuses. On macOS there are none, because earlier Folkmoot
+releases accepted every file system there.
 """
 
 

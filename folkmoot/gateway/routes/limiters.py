@@ -38,7 +38,9 @@ async def acquire_rate(
     wait: Wait = 0,
 ) -> Allowed:
     """Take `count` permits, or fail with 429. A new limiter allows `rate` every `per` seconds."""
-    stored = folkmoot.RateLimiter.configuration(rate, per, burst)  # a fraction changes the period
+    # Use the settings as they are stored: a fractional rate becomes a whole one with another
+    # period.
+    stored = folkmoot.RateLimiter.configuration(rate, per, burst)
     rate, per = stored["rate"], stored["per_ms"] / 1000
     limiter = call.cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
     _, settings = await call.gateway.resource_settings.after(
@@ -58,7 +60,7 @@ async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: 
     except folkmoot.WouldBlock as error:
         delay_s = error.retry_after or 0
     if delay_s <= wait:
-        # An interrupted reservation is not always refunded.
+        # A cancelled wait does not always return its reserved permits, so its outcome is unknown.
         with (
             call.client.waiters.hold(),
             call.interruptible("unknown"),

@@ -1,4 +1,4 @@
-"""Maps and values. A version is an ETag."""
+"""The routes for maps and values. An entry's version serves as its HTTP ETag."""
 
 import base64
 import re
@@ -307,7 +307,11 @@ async def _read(
     wait: float,
     equals: str | None,
 ) -> folkmoot.Entry[Any] | None:
-    """Read an entry once it is as requested, or None if it is still absent after `wait`."""
+    """Return the entry, waiting up to `wait` seconds for it to exist and match any `equals`.
+
+    When the wait is over, return None if the entry is absent. Raise ConditionFailed if it exists
+    but did not match `equals` in time.
+    """
     if not wait and equals is None:
         return await read()
     wanted, end = _json_option("equals", equals), anyio.current_time() + wait
@@ -317,7 +321,7 @@ async def _read(
                 value = await wait_for(timeout=max(0, end - anyio.current_time()), **wanted)
             except folkmoot.OperationTimeout:
                 break
-            # The response needs the version, and the value may have changed again.
+            # `wait_for` returns no version, so read the entry. Its value may have changed again.
             entry = await read()
             if entry and (not wanted or call.to_json(entry.value) == call.to_json(value)):
                 return entry
@@ -382,7 +386,7 @@ async def _entry_page(
 
 
 def _cursor_of(start: str) -> str:
-    """Encode a page's start key in base64. It ends in NUL, which shells and URL parsers drop."""
+    """Encode a page's start key in base64, because shells and URL parsers drop its trailing NUL."""
     return base64.urlsafe_b64encode(start.encode()).decode().rstrip("=")
 
 

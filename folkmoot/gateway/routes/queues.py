@@ -1,4 +1,4 @@
-"""Work queues. `grants` acknowledges and fails their items."""
+"""The routes for work queues. Those that acknowledge or fail an item are in `grants.py`."""
 
 from functools import partial
 from typing import Any

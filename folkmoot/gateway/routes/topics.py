@@ -90,7 +90,7 @@ async def subscribe(
 
 
 class _Messages:
-    """A topic as the source of a feed. Readers that are behind replay its retained messages."""
+    """A topic as an event source. Readers that are behind replay its retained messages."""
 
     def __init__(self, topic: folkmoot.Topic[Any], to_json: ToJson) -> None:
         self._to_json = to_json
@@ -107,7 +107,8 @@ class _Messages:
             return present, encode_event("ready", present, {})
         if position > present:
             return present, encode_event("resync", present, {})
-        # Unlike `describe()`, this floor covers a position that a restore has discarded.
+        # Query `read` for the floor, the revision up to which messages are no longer available.
+        # Unlike `describe()`, it also accounts for revisions that a restore has discarded.
         resource = self._topic.cluster.client.resource(self._topic.name, "topic", 1, {})
         (floor, head, _), _ = await resource.query("read", position.revision, 1)
         newest, chunk = max(floor, head), bytearray()

@@ -202,7 +202,7 @@ async def _acknowledged_tasks(call: Call, operations: Operations) -> dict[str, D
 
 
 async def _method(call: Call, write: Write) -> Callable[[], Any]:
-    """Return the proxy's method, with its arguments bound."""
+    """Return the proxy method that performs `write`, with its arguments bound."""
     cluster, lease = call.cluster, await named_lease(call, getattr(write, "lease", None))
     name, codec = write.name, getattr(write, "codec", None)
     value = from_json(getattr(write, "value", None))
