@@ -7,7 +7,6 @@ anyio and the client, but no clock, randomness or I/O.
 """
 
 import ast
-import subprocess
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
@@ -16,6 +15,7 @@ import pytest
 
 from folkmoot._old_paths import NEW_PATHS
 from tests import ROOT
+from tests.support.processes import run_python
 from tests.support.sources import SOURCES
 
 PURE_PACKAGES = tuple(
@@ -200,9 +200,7 @@ def test_importing_the_package_is_light() -> None:
         "import sys; before = set(sys.modules); import folkmoot;"
         "print(*{name.split('.')[0] for name in set(sys.modules) - before})"
     )
-    run = subprocess.run(
-        [sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
-    )
+    run = run_python("-c", script, cwd=ROOT, check=True)
     loaded = {name for name in run.stdout.split() if not name.startswith("_")}
     ours = {"folkmoot", "anyio", "msgpack", "attr", "attrs"}
     theirs = {"sniffio", "idna", "typing_extensions"}  # what anyio itself needs

@@ -11,7 +11,6 @@ import socket
 import sys
 import threading
 import time
-from concurrent.futures import Future
 from types import SimpleNamespace
 
 import anyio
@@ -32,24 +31,12 @@ from folkmoot.node import Node
 from folkmoot.primitives.grants.lease_state import _Background
 from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
+from tests.support.sync.interruptions import started as in_thread
 
 
 def logged(caplog):
     thread.this_process().start().logs.flush(10)
     return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
-
-
-def in_thread(function):
-    future = Future()
-
-    def run():
-        try:
-            future.set_result(function())
-        except Exception as error:  # noqa: BLE001 - the test inspects it
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
 
 
 def loop(works, has_ended, error=None, *, logs_end=True):

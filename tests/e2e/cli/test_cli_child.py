@@ -14,6 +14,7 @@ from folkmoot.cli.common.exits import NotExecutable, NotFound
 from folkmoot.cli.common.running import Signals
 from folkmoot.cli.jobs.child import find, run_guarded
 from tests.support.polling import until
+from tests.support.processes import is_running
 
 pytestmark = pytest.mark.anyio
 
@@ -41,15 +42,6 @@ async def run(
 async def wait_for(path: Path) -> str:
     await until(lambda: path.exists() and path.read_text().endswith("\n"))
     return path.read_text().strip()  # noqa: ASYNC240
-
-
-def is_gone(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return True
-    state = Path(f"/proc/{pid}/stat")
-    return state.exists() and state.read_text().rpartition(")")[2].split()[0] == "Z"
 
 
 @pytest.mark.rotating
@@ -99,7 +91,7 @@ async def test_one_that_does_not_end_is_killed_after_the_grace_with_its_children
         begun = time.monotonic()
         tasks.cancel_scope.cancel()
     assert 0.25 <= time.monotonic() - begun < 5
-    await until(lambda: all(is_gone(pid) for pid in found))
+    await until(lambda: not any(is_running(pid) for pid in found))
 
 
 async def test_signals_are_passed_on(tmp_path: Path) -> None:
@@ -176,11 +168,11 @@ async def test_when_we_are_killed_it_does_not_run_on_unguarded(tmp_path: Path) -
     )
     try:
         pid = int(await wait_for(pid_file))
-        assert not is_gone(pid)
+        assert is_running(pid)
     finally:
         guard.kill()
         guard.wait()
-    await until(lambda: is_gone(pid))
+    await until(lambda: not is_running(pid))
 
 
 @pytest.mark.rotating
@@ -195,7 +187,7 @@ async def test_nothing_of_its_group_outlives_it(tmp_path: Path, ending: str) -> 
         code = await run(f"{job}; {ending}", signals, grace_s=0.1, stop_timeout_s=0.3)
         tasks.cancel_scope.cancel()
     assert code == (0 if ending == "exit 0" else 143)
-    await until(lambda: is_gone(int(pid.read_text())))
+    await until(lambda: not is_running(int(pid.read_text())))
 
 
 async def test_what_it_leaves_behind_has_time_to_finish(tmp_path: Path) -> None:
@@ -220,7 +212,7 @@ async def test_descendants_outside_its_group_are_ended_too(tmp_path: Path, leave
         tasks.start_soon(lambda: run(script, grace_s=0.2))
         pid = int(await wait_for(tmp_path / "pid"))
         tasks.cancel_scope.cancel()
-    assert is_gone(pid)
+    assert not is_running(pid)
 
 
 @on_linux
@@ -234,7 +226,7 @@ async def test_an_orphan_outside_its_group_is_waited_for(tmp_path: Path) -> None
 async def test_a_daemon_is_let_go(tmp_path: Path) -> None:
     await run(f"setsid -f sh -c 'echo $$ > {tmp_path}/pid; exec sleep 20'", stop_timeout_s=2)
     pid = int(await wait_for(tmp_path / "pid"))
-    assert not is_gone(pid)
+    assert is_running(pid)
     os.kill(pid, signal.SIGKILL)
     os.waitpid(pid, 0)  # noqa: ASYNC222
 

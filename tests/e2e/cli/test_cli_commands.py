@@ -21,19 +21,19 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster
 from folkmoot.core.errors import Unavailable
 from folkmoot.primitives.coordination.latch import Latch
 from folkmoot.primitives.messaging.queue import Queue
 from tests.support.cli.runner import Done, cli
 from tests.support.polling import wait_until
+from tests.support.processes import run_python
+from tests.support.servers import ready_cluster
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with local_cluster(nodes=3, port=0) as found:
-        found.start()
-        anyio.run(found.wait_ready, 30.0)
+    with ready_cluster(nodes=3) as found:
         yield found
         anyio.run(found.stop)
 
@@ -645,12 +645,7 @@ def test_a_lost_lock_ends_the_command_with_79_before_another_has_it(
 
 
 def test_the_demo_in_a_pipe_ends_with_0_and_says_that_nothing_was_lost() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "folkmoot.cli", "demo", "--quick"],
-        capture_output=True,
-        text=True,
-        timeout=55,
-    )
+    done = run_python("-m", "folkmoot.cli", "demo", "--quick", timeout=55)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Nothing was lost." in done.stdout
     assert "the leader, was killed" in done.stdout

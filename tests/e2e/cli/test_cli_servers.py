@@ -26,16 +26,7 @@ from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, en
 from folkmoot.transport.refusal_log import LINES_MAX
 from tests.support.cli.program import PROGRAM, run
 from tests.support.polling import wait_until
-
-
-def is_running(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    with contextlib.suppress(FileNotFoundError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    return True
+from tests.support.processes import is_running
 
 
 @attrs.define

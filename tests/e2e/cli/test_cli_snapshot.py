@@ -30,6 +30,7 @@ from folkmoot.cli.local.processes import (
 from folkmoot.core.errors import OutcomeUnknown, Unavailable
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
+from tests.support.tmpfs import tmpfs
 
 pytestmark = pytest.mark.anyio
 
@@ -285,19 +286,8 @@ def test_nobody_there_is_told_and_nothing_is_written(tmp_path: Path) -> None:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 256 KiB."""
-    path = tmp_path / "small"
-    path.mkdir()
-    mount = shutil.which("mount")
-    if mount is None or os.geteuid() != 0:
-        pytest.skip("needs root and mount for a small file system")
-    done = subprocess.run(
-        [mount, "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(path)], check=False
-    )
-    if done.returncode:
-        pytest.skip("a tmpfs cannot be mounted here")
-    yield path
-    subprocess.run(["umount", str(path)], check=True)
+    with tmpfs(tmp_path / "small", size="256k") as directory:
+        yield directory
 
 
 async def test_a_disk_too_small_for_the_file_leaves_nothing(

@@ -48,9 +48,7 @@ async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: Me
     nodes = [await machines.start(number, "m1:2") for number in (2, 3, 4)]
     await until(lambda: voters(first) == [1, 2, 3, 4])
     assert await counter.add(1) == 2
-    with anyio.fail_after(20):
-        while not remove([first, *nodes], 1):  # noqa: ASYNC110 - whoever leads just then
-            await anyio.sleep(0.01)
+    await until(lambda: remove([first, *nodes], 1), 20)  # through whichever node leads
     await first.wait_stopped()
     assert isinstance(first.failed, NotAMember)
     await until(lambda: voters(nodes[0]) == [2, 3, 4])

@@ -30,6 +30,8 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
+from tests.support.processes import run_python
+from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
@@ -160,18 +162,8 @@ anyio.run(main)
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 6 MiB."""
-    if os.geteuid() != 0 or shutil.which("mount") is None:
-        pytest.skip("mounting a small tmpfs needs root")
-    directory = tmp_path / "small"
-    directory.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=6m", "none", str(directory)], capture_output=True
-    )
-    if mounted.returncode:
-        pytest.skip(f"a small tmpfs cannot be mounted here: {mounted.stderr.decode().strip()}")
-    yield directory
-    subprocess.run(["umount", str(directory)], check=True)
+    with tmpfs(tmp_path / "small", size="6m") as directory:
+        yield directory
 
 
 def check_what_was_acknowledged(output: str, directory: Path) -> int:
@@ -189,12 +181,7 @@ def check_what_was_acknowledged(output: str, directory: Path) -> int:
 def test_a_full_disk_refuses_writes_even_without_a_reserve(
     small_disk: Path, tmp_path: Path
 ) -> None:
-    child = subprocess.run(
-        [sys.executable, "-c", textwrap.dedent(FILL_THE_DISK), str(small_disk / "data")],
-        capture_output=True,
-        text=True,
-        timeout=50,
-    )
+    child = run_python("-c", textwrap.dedent(FILL_THE_DISK), str(small_disk / "data"))
     assert "stopped StorageFull not applied" in child.stdout, child.stdout + child.stderr
     roomy = tmp_path / "roomy"
     shutil.copytree(small_disk / "data", roomy)
@@ -229,12 +216,8 @@ def test_a_write_that_the_system_refuses_stops_the_server(tmp_path: Path) -> Non
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (700_000, 700_000))
 
-    child = subprocess.run(
-        [sys.executable, "-c", textwrap.dedent(FILL_THE_DISK), str(tmp_path / "data")],
-        capture_output=True,
-        text=True,
-        timeout=50,
-        preexec_fn=limit,
+    child = run_python(
+        "-c", textwrap.dedent(FILL_THE_DISK), str(tmp_path / "data"), preexec_fn=limit
     )
     assert "stopped Storage" in child.stdout, child.stdout + child.stderr
 
@@ -246,12 +229,7 @@ def test_the_command_line_says_it_in_one_line(tmp_path: Path) -> None:
     content = bytearray(log.read_bytes())
     content[2000] ^= 1
     log.write_bytes(content)
-    child = subprocess.run(
-        [sys.executable, "-m", "folkmoot", "server", "--data-dir", str(data)],
-        capture_output=True,
-        text=True,
-        timeout=30,
-    )
+    child = run_python("-m", "folkmoot", "server", "--data-dir", str(data), timeout=30)
     assert child.returncode in {ExitCode.STORAGE, ExitCode.USAGE}, child.stderr
     assert "Traceback" not in child.stderr
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
@@ -29,6 +28,7 @@ from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
+from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
@@ -372,17 +372,8 @@ async def test_a_release_among_many_writers_gets_through(
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 24 MiB."""
-    if os.geteuid() != 0 or shutil.which("mount") is None:
-        pytest.skip("mounting a small tmpfs needs root")
-    directory = tmp_path / "small"
-    directory.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", "size=24m", "none", str(directory)]
-    mounted = subprocess.run(mount, capture_output=True)
-    if mounted.returncode:
-        pytest.skip(f"a small tmpfs cannot be mounted here: {mounted.stderr.decode().strip()}")
-    yield directory
-    subprocess.run(["umount", str(directory)], check=True)
+    with tmpfs(tmp_path / "small", size="24m") as directory:
+        yield directory
 
 
 @pytest.fixture

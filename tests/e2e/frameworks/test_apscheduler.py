@@ -18,20 +18,13 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
-from folkmoot.cli.local.processes import local_cluster
 from folkmoot.integrations.apscheduler import _Runs, only_one
-from folkmoot.sync.runtime import thread
+from tests.support.servers import ready_cluster
 
 
 @pytest.fixture
 def url() -> Iterator[str]:
-    with local_cluster(nodes=1, port=0) as servers:
-        servers.start()
-
-        async def ready() -> int:
-            return await servers.wait_ready(30)
-
-        thread.run(ready)
+    with ready_cluster(nodes=1) as servers:
         yield servers.url
 
 

@@ -11,11 +11,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import folkmoot
-from folkmoot.cli.local.processes import local_cluster
 from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
 from tests.support.gateway.harness import PROGRAM, Api, problem, running
 from tests.support.polling import until
+from tests.support.servers import ready_cluster
 
 pytestmark = pytest.mark.anyio
 
@@ -34,9 +34,7 @@ def bearer(token):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with local_cluster(nodes=1, port=0, tls=True) as found:
-        found.start()
-        anyio.run(found.wait_ready, 30)
+    with ready_cluster(nodes=1, tls=True) as found:
         command(found, "access allow * open write lock")
         command(found, "access allow ann private write")
         command(found, "access on")

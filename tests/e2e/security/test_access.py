@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +19,7 @@ from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
 from folkmoot.settings import certificates
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
+from tests.support.processes import run_python
 
 pytestmark = pytest.mark.anyio
 
@@ -39,12 +38,8 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def say(cluster: LocalCluster, words: str, exits: int = 0, **variables: str) -> str:
-    done = subprocess.run(
-        [sys.executable, "-m", "folkmoot", "--url", cluster.url, *words.split()],
-        capture_output=True,
-        text=True,
-        env=os.environ | variables,
-        check=False,
+    done = run_python(
+        "-m", "folkmoot", "--url", cluster.url, *words.split(), env=os.environ | variables
     )
     assert done.returncode == exits, done.stderr
     return (done.stdout or done.stderr).strip()

@@ -12,7 +12,7 @@ import socket
 import ssl
 import time
 import weakref
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -37,6 +37,7 @@ from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.tls import Tls
+from tests.support.polling import until
 from tests.support.transport.world import Notes, raw_connection
 
 pytestmark = pytest.mark.anyio
@@ -67,14 +68,8 @@ async def node(own: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node
     monkeypatch.setattr("folkmoot.core.replica.membership.lifecycle.ALONE_S", 0.0)
     tls = TlsConfig(directory=str(own / "node-1"))
     async with Node(NodeConfig(members=tuple(plan(1, 0)), tls=tls)) as found:
-        await until(lambda: found.status()["leader"])
+        await until(lambda: found.status()["leader"], timeout_s=10)
         yield found
-
-
-async def until(condition: Callable[[], object]) -> None:
-    with anyio.fail_after(10):
-        while not condition():  # noqa: ASYNC110 - a log tells nobody
-            await anyio.sleep(0.005)
 
 
 def forge(authority: Path, uris: Sequence[str] = (ANNA,), in_days: int = 0) -> Path:
@@ -134,7 +129,7 @@ async def check_refused(address: str, context: SSLContext | None, why: str, log:
     # A failed write leaves its error to the thread's next TLS read (CPython #148594).
     with ThreadPoolExecutor(1) as own_thread:
         await anyio.to_thread.run_sync(own_thread.submit(call).result)
-    await until(lambda: any(remote in line and why in line for line in log.messages))
+    await until(lambda: any(remote in line and why in line for line in log.messages), timeout_s=10)
 
 
 async def test_both_addresses_refuse_and_say_whom_and_why(
@@ -165,7 +160,7 @@ async def test_a_client_refuses_a_strangers_server(node: Node, own: Path, caplog
     async with tcp.TcpTransport(credentials=mine) as client:
         with pytest.raises(ConnectionLost, match="not signed by an authority"):
             await client.connect(node.client_address, Notes(), frame_bytes_max=99)
-    await until(lambda: "the other side refuses: unknown ca" in caplog.text)
+    await until(lambda: "the other side refuses: unknown ca" in caplog.text, timeout_s=10)
 
 
 async def test_no_session_can_be_resumed(node: Node, own: Path) -> None:
@@ -176,14 +171,14 @@ async def test_no_session_can_be_resumed(node: Node, own: Path) -> None:
 async def test_forged_bytes_close_the_connection(node: Node, own: Path) -> None:
     async with welcomed(node, forge(own)) as sock:
         socket.socket.send(sock, b"\x17\x03\x03\x00\x20" + bytes(32))
-        await until(lambda: not node.status()["connections"])
+        await until(lambda: not node.status()["connections"], timeout_s=10)
 
 
 async def test_a_handshake_has_a_size(node: Node, caplog: Log) -> None:
     record = b"\x16\x03\x01\x40\x00" + b"\x01\x02\x00\x00".ljust(1 << 14, b"\0")
     with raw_connection(node.client_address) as sock:
         sock.sendall(3 * record)
-        await until(lambda: "the handshake exceeds" in caplog.text)
+        await until(lambda: "the handshake exceeds" in caplog.text, timeout_s=10)
 
 
 async def test_a_thousand_half_handshakes(
@@ -209,7 +204,7 @@ async def test_a_thousand_half_handshakes(
             assert process.num_fds() - before_files < 1000 + 50 + 10
             assert process.memory_info().rss - before_bytes < 32 << 20
         await anyio.to_thread.run_sync(lambda: [drain(one) for one in sockets])
-    await until(lambda: "no TLS handshake within 1 s" in caplog.text)
+    await until(lambda: "no TLS handshake within 1 s" in caplog.text, timeout_s=10)
     assert "50 TLS handshakes are in progress" in caplog.text
     assert "earlier refusals were not logged" in caplog.text
     assert len(caplog.messages) < 10
@@ -224,7 +219,7 @@ async def test_a_flood_does_not_displace_another_origin(
         for remote in "good:1", "bad:1", "bad:2", "bad:3", "bad:4":
             tasks.start_soon(table.run, anyio.sleep_forever, remote)
             await anyio.sleep(0.001)
-        await until(lambda: len(caplog.messages) == 2)
+        await until(lambda: len(caplog.messages) == 2, timeout_s=10)
         tasks.cancel_scope.cancel()
     assert [line.split()[1] for line in caplog.messages] == ["bad:1", "bad:2"]
 
@@ -286,7 +281,7 @@ async def test_few_are_read_at_a_time_who_have_proved_nothing(
     with contextlib.ExitStack() as stack:
         socks = [stack.enter_context(await anyio.to_thread.run_sync(call)) for _ in range(4)]
         waiting: Any = node.server.incoming.anonymous
-        await until(lambda: len(waiting) == 4)
+        await until(lambda: len(waiting) == 4, timeout_s=10)
         assert [one.link.is_paused for one in waiting] == [False, False, True, True]
         for sock in reversed(socks):  # none was dropped, and the silent ones keep none out
             sock.sendall(HELLO)
@@ -302,6 +297,6 @@ async def test_a_closed_connection_is_freed_without_the_cycle_collector(
         async with welcomed(node, forge(own)):
             (link,) = [weakref.ref(one.link) for one in node.server.incoming.client_links]
         async with welcomed(node, forge(own)):  # a loop over the links keeps its last one
-            await until(lambda: link() is None)
+            await until(lambda: link() is None, timeout_s=10)
     finally:
         gc.enable()

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +15,7 @@ import folkmoot.sync
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import LocalCluster
 from folkmoot.settings import certificates
+from tests.support.processes import run_python
 from tests.support.servers import ready_cluster
 
 
@@ -28,9 +27,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def folkmoot_says(*words: str) -> str:
-    done = subprocess.run(
-        [sys.executable, "-m", "folkmoot", *words], capture_output=True, text=True, check=True
-    )
+    done = run_python("-m", "folkmoot", *words, check=True)
     return done.stdout
 
 
@@ -68,14 +65,7 @@ async def test_whoever_is_not_of_the_cluster_stays_outside(
 
 def test_a_server_needs_a_servers_certificate(cluster: LocalCluster) -> None:
     environment = {**os.environ, "FOLKMOOT_TLS_DIRECTORY": str(cluster.certificate)}
-    done = subprocess.run(
-        [sys.executable, "-m", "folkmoot", *cluster.servers[0].arguments],
-        capture_output=True,
-        text=True,
-        env=environment,
-        check=False,
-        timeout=30,
-    )
+    done = run_python("-m", "folkmoot", *cluster.servers[0].arguments, env=environment, timeout=30)
     assert done.returncode == ExitCode.CANNOT_START, done.stderr
     assert "a server needs a node certificate" in done.stderr
 

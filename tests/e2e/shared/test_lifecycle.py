@@ -17,6 +17,7 @@ from folkmoot.shared.control import ServerInfo, query
 from tests.e2e.shared.machines import Other, Tally
 from tests.support.polling import wait_until
 from tests.support.primitives.every_primitive import use_all
+from tests.support.processes import paused
 from tests.support.shared import can_lock
 
 HOLDER = """
@@ -160,12 +161,8 @@ def test_calls_time_out_while_the_server_is_paused(shared, monkeypatch):
     with shared.open():
         monkeypatch.setattr("folkmoot.shared.attachment.SILENCE_S", 0.2)
         late, pid = shared.open(), shared.server_pid
-        os.kill(pid, signal.SIGSTOP)
-        try:
-            with pytest.raises(folkmoot.OperationTimeout):
-                late.counter("n").add(1, timeout=0.2)
-        finally:
-            os.kill(pid, signal.SIGCONT)
+        with paused(pid), pytest.raises(folkmoot.OperationTimeout):
+            late.counter("n").add(1, timeout=0.2)
         with late:
             assert late.counter("n").add(1) == 1
 

@@ -18,6 +18,7 @@ from folkmoot.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
 from tests.support.polling import wait_until
+from tests.support.processes import paused
 from tests.support.shared import can_lock
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
@@ -145,15 +146,12 @@ def test_a_release_does_not_wait_forever_for_a_paused_server(shared):
     with folkmoot.sync.open(shared.url, config=config) as cluster:
         grant, server = cluster.lock("held").acquire(), shared.server_pid
         releasing = threading.Thread(target=grant.release)
-        os.kill(server, signal.SIGSTOP)
-        try:
+        with paused(server):
             time.sleep(2 * TIMEOUT_S)
             grant.check()
             releasing.start()
             releasing.join(10)
             assert not releasing.is_alive()
-        finally:
-            os.kill(server, signal.SIGCONT)
         assert can_lock(cluster)
 
 

@@ -1,13 +1,12 @@
 """The pytest plugin in projects that know nothing of ours, with each plugin for async tests."""
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests import ROOT
+from tests.support.processes import run_python
 
 FIXTURES = """
 import pytest, folkmoot, folkmoot.sync
@@ -65,13 +64,8 @@ def run(directory: Path, *arguments: str, tests: str = FIXTURES) -> str:
     )
     environment = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
     environment["PYTHONPATH"] = str(ROOT)  # installed may be another clone
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments],
-        cwd=directory,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=50,
+    done = run_python(
+        "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments, cwd=directory, env=environment
     )
     return done.stdout + done.stderr
 

@@ -14,10 +14,8 @@ from tests.support.core.members import STORAGE, Members
 
 def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:
     """Return a cluster with a small snapshot, and a few log entries after it."""
-    world = Members(count, attrs.evolve(STORAGE, log_keep_bytes=1 << 20) if keeps_log else STORAGE)
-    world.start()
-    world.elect()
-    world.open()
+    storage = attrs.evolve(STORAGE, log_keep_bytes=1 << 20) if keeps_log else STORAGE
+    world = Members(count, storage).with_session()
     for at in range(60):
         world.put(f"k{at % 9}", at)
     world.do([["tally", "tally", 1, {}], "put_many", [[["a", 1], ["b", 2]]]])

@@ -260,3 +260,9 @@ class Driver:
     @property
     def state_names(self) -> list[str]:
         return [change.state.value for change in self.states]
+
+
+def client_with_target() -> tuple[Driver, Target]:
+    """Return a client that has a session, and a target that it has opened."""
+    client = Driver().ready()
+    return client, client.opened()

@@ -360,6 +360,18 @@ class Members:
         while self.now < end:
             self.step()
 
+    def with_leader(self) -> Members:
+        """Start all members, and wait for a leader."""
+        self.start()
+        self.elect()
+        return self
+
+    def with_session(self) -> Members:
+        """Start all members, and open a session."""
+        self.start()
+        self.open()
+        return self
+
     def elect(self) -> OneMember:
         """Wait for a leader that can serve."""
 

@@ -34,7 +34,6 @@ def grown(keys: int = 60, rounds: int = 3) -> dict[int, dict[str, bytes]]:
     """Return disks on which members 1 and 2 have compacted and trimmed, and 3 has never run."""
     world = Members()
     world.start(1, 2)
-    world.elect()
     world.open()
     for number in range(rounds * keys):
         world.put(f"key {number % keys}", [number, "." * 100])
@@ -100,7 +99,6 @@ def disks_with_a_whole_log_at_2() -> dict[int, dict[str, bytes]]:
     world = Members()
     world.storage[2] = WHOLE_LOG
     world.start(1, 2)
-    world.elect()
     world.open()
     for number in range(180):
         world.put(f"key {number % 60}", [number, "." * 100])

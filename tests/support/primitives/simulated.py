@@ -26,3 +26,12 @@ def pause(cluster):
     """Advance the client's clock past the session timeout, without a turn of its loop."""
     now = cluster.client._now
     cluster.client._now = lambda: now() + 7
+
+
+def simulate_process(function: Callable[[], Awaitable[None]], **options) -> None:
+    """Run `function` as the only process of a simulation."""
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(function)
+
+    simulate(main, **options)

@@ -213,3 +213,26 @@ class Single:
 def to(peer: int, messages: Sequence[tuple[int, Message]], kind: type[Sent]) -> list[Sent]:
     """The messages of one class that went to `peer`."""
     return [m for receiver, m in messages if receiver == peer and isinstance(m, kind)]
+
+
+def in_office(**options: object) -> Single:
+    """Return a leader whose first entry is committed and applied."""
+    server = Single(**options)  # type: ignore[arg-type]
+    server.lead_in_office()
+    return server
+
+
+def follower(last: int = 5, commit: int = 0, term: int = 1) -> Single:
+    """Return a follower of node 2, with `last` entries of term 1 in single batches."""
+    server = Single(term=1)
+    server.step(2, append(term, (0, 0), *[(1, 1)] * last, commit=commit))
+    return server
+
+
+def leader_with_empty_cache(log: list[Batch], **options) -> Single:
+    """Return a new leader that has to read `log`, which is of term 1, from its disk."""
+    server = Single(log=log, term=1, **options)
+    server.raft.log.applied(server.raft.last_index)
+    server.raft.log.limit_cache(0)
+    server.lead()
+    return server

@@ -121,10 +121,7 @@ class Client:
 
 def served(**limits: int) -> Members:
     """Return a one-member cluster that has elected its leader."""
-    world = Members(1, limits=LimitsConfig(**limits))
-    world.start()
-    world.elect()
-    return world
+    return Members(1, limits=LimitsConfig(**limits)).with_leader()
 
 
 class Slow(Machine):
@@ -160,9 +157,7 @@ def put(size_bytes):
 
 def follower_with_clients(count: int, **limits: int) -> tuple[Members, NodeId, list[Client]]:
     """Three members, and clients of one that does not lead."""
-    world = Members(limits=LimitsConfig(**limits))
-    world.start()
-    world.elect()
+    world = Members(limits=LimitsConfig(**limits)).with_leader()
     follower = next(node_id for node_id in world.members if node_id != world.leader_id)
     return world, NodeId(follower), [Client(world, follower) for _ in range(count)]
 

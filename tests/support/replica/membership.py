@@ -24,9 +24,7 @@ from tests.support.core.scratch import Log
 
 
 def cluster(count: int = 3) -> Members:
-    world = Members(count)
-    world.start()
-    world.open()
+    world = Members(count).with_session()
     for at in range(30):
         world.put(f"k{at}", "." * 50)
     return world

@@ -27,10 +27,7 @@ BAD = ["bad", "scratch", 1, {}]
 
 
 def cluster(count: int = 3) -> Members:
-    world = Members(count, registry=OLD)
-    world.start()
-    world.open()
-    return world
+    return Members(count, registry=OLD).with_session()
 
 
 def broken(world: Members) -> list[list[str]]:

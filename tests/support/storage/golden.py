@@ -88,3 +88,12 @@ def as_text(data: bytes) -> str:
         if line.strip(b"\0"):
             lines.append(f"{at:06x}  {line.hex(' ')}\n")
     return "".join(lines) + f"{len(data):06x}  end\n"
+
+
+def from_text(text: str) -> bytes:
+    *lines, end = text.splitlines()
+    data = bytearray(int(end.split()[0], 16))
+    for line in lines:
+        at, _, hexes = line.partition("  ")
+        data[int(at, 16) : int(at, 16) + 16] = bytes.fromhex(hexes)
+    return bytes(data)

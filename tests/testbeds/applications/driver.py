@@ -18,6 +18,7 @@ import psutil
 
 from folkmoot.cli.local.processes import free_ports
 from tests import ROOT
+from tests.support.processes import paused
 from tests.testbeds.applications import oracle
 from tests.testbeds.applications.deployment import SESSION_TIMEOUT_S, WORKERS, Store, application
 from tests.testbeds.applications.journal import Journal
@@ -147,7 +148,7 @@ class Run:
 
     def stop_worker(self):
         pool = self.rng.choice([one for one in self.services if one.name != "beat"])
-        with _stopped(pid := self._holder(pool)):
+        with paused(pid := self._holder(pool)):
             if self.plan.lifetime == "heartbeat":
                 others, began = self.web.workers() - {pid}, time.monotonic()
                 self._await_leader(others)
@@ -218,7 +219,7 @@ class Run:
             yield
             self.store.start()
         else:
-            with _stopped(self.store.server().pid):
+            with paused(self.store.server().pid):
                 yield
 
     def _terminate(self, services):
@@ -340,12 +341,3 @@ class Run:
 
     def _note_peak(self, label, value):
         self.peaks[label] = max(self.peaks[label], value)
-
-
-@contextmanager
-def _stopped(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)

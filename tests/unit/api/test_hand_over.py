@@ -13,6 +13,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import Simulation, simulate
 from tests.support.core.scratch import Client, Log
+from tests.support.primitives.simulated import simulate_process
 from tests.support.sampling import scaled
 
 JOBS = 20
@@ -52,10 +53,7 @@ def test_at_any_moment_nothing_is_lost_and_nothing_raised_early(seed: int) -> No
             left = {one.value[0] for one in await new.queue("jobs").next(JOBS)}
             assert left | done == set(range(JOBS))
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(program)
-
-    simulate(main, seed=seed)
+    simulate_process(program, seed=seed)
 
 
 def offered() -> tuple[Log, Client, int, list[Any]]:

@@ -16,6 +16,7 @@ from folkmoot.cli import app
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.common.report import wants_json
 from tests.support.cli.runner import cli
+from tests.support.processes import run_python
 
 LAZY = {
     "rich",
@@ -31,12 +32,8 @@ LAZY = {
 def run_process(
     *arguments: str, env: dict[str, str] | None = None
 ) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "folkmoot.cli", *arguments],
-        capture_output=True,
-        text=True,
-        env={**os.environ, **(env or {})},
-        timeout=30,
+    return run_python(
+        "-m", "folkmoot.cli", *arguments, env={**os.environ, **(env or {})}, timeout=30
     )
 
 
@@ -280,7 +277,7 @@ def test_starting_imports_no_more_than_it_needs(arguments: list[str]) -> None:
         "import sys\nfrom folkmoot.cli.app import run\n"
         f"code = run({arguments!r})\nprint(*sys.modules)\nsys.exit(code)"
     )
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    done = run_python("-c", script)
     assert done.returncode == 0, done.stderr
     loaded = set(done.stdout.splitlines()[-1].split())
     assert LAZY & loaded == set()

@@ -1,9 +1,8 @@
 """A host that closes every descriptor of the process, as uWSGI does before it reloads."""
 
-import subprocess
-import sys
-
 import pytest
+
+from tests.support.processes import run_python
 
 PROGRAM = """
 import os, threading
@@ -24,8 +23,6 @@ os._exit(0)
 
 @pytest.mark.slow
 def test_the_event_loop_ends_without_a_traceback():
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=40
-    )
+    done = run_python("-c", PROGRAM, timeout=40)
     assert done.stdout == "closed\n"
     assert "Traceback" not in done.stderr

@@ -20,14 +20,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reas
 WITHIN_S = 8
 
 
-@pytest.fixture(scope="module")
-def url(tmp_path_factory):
-    url = f"shared://{tmp_path_factory.mktemp('races')}"
-    with folkmoot.sync.open(url) as keeps_the_server:
-        keeps_the_server.wait_ready(30)
-        yield url
-
-
 @pytest.fixture
 def pool():
     with ThreadPoolExecutor(8) as pool:
@@ -35,8 +27,8 @@ def pool():
 
 
 @pytest.fixture
-def cluster(url, pool):
-    with folkmoot.sync.open(url) as cluster:
+def cluster(shared_url, pool):
+    with folkmoot.sync.open(shared_url) as cluster:
         yield cluster
 
 
@@ -248,7 +240,7 @@ def test_a_loss_interrupts_a_call_in_a_function_inside_the_block(cluster, pool):
 
 
 @pytest.mark.parametrize(("ending", "expected"), [("close", "finished"), ("evict", "evicted")])
-def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, url, pool, ending, expected):
+def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, shared_url, pool, ending, expected):
     name, results = f"twice/{ending}", queue.Queue()
 
     def lead(term):
@@ -264,7 +256,7 @@ def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, url, pool, ending,
     campaign = cluster.election(f"{name}/election").campaign(on_elected=lead).start()
     grant = results.get(timeout=WITHIN_S)
     pool.submit(campaign.close)
-    with folkmoot.sync.open(url) as other:
+    with folkmoot.sync.open(shared_url) as other:
         counter = other.counter(f"{name}/cleanup")
         while not counter.describe().waiting:
             time.sleep(0.01)

@@ -18,14 +18,6 @@ WITHIN_S = 8
 """Less than the time after which a close stops waiting."""
 
 
-@pytest.fixture(scope="module")
-def shared_url(tmp_path_factory):
-    url = f"shared://{tmp_path_factory.mktemp('mutexes')}"
-    with folkmoot.sync.open(url) as keeps_the_server:
-        keeps_the_server.wait_ready(30)
-        yield url
-
-
 @pytest.fixture
 def name(request):
     return request.node.name

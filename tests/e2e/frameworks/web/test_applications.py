@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 
 import httpx
 import pytest
@@ -23,6 +23,7 @@ from tests.e2e.frameworks.web import limited_apps
 from tests.support.browser import CHROMIUM
 from tests.support.examples import Program
 from tests.support.polling import wait_until
+from tests.support.processes import paused
 from tests.support.shared import Shared
 
 pytestmark = pytest.mark.timeout(300)
@@ -35,15 +36,6 @@ COMMANDS = {
     "slowapi": f"uvicorn --no-access-log --port PORT --factory {APPS}:fastapi_app",
 }
 STORES = ["shared", "servers"]
-
-
-@contextmanager
-def paused(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 class Site:

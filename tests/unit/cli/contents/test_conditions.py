@@ -1,10 +1,11 @@
 """Conditional and bulk deletes, waits, versions and counter expiries from a shell."""
 
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+
+from tests.support.polling import wait_until
 
 
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
@@ -69,9 +70,7 @@ def test_wait(shell, application):
     m = application.map("m", codec="json")
 
     def write():
-        deadline = time.monotonic() + 10
-        while not m.describe().watchers and time.monotonic() < deadline:
-            time.sleep(0.01)
+        wait_until(lambda: m.describe().watchers, 10)
         m.set("k", "starting")
         return m.set("k", 3)
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import stat
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +16,7 @@ from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.storage.keyring import Keyring
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
+from tests.support.processes import run_python
 
 VARIABLE = "FOLKMOOT_STORAGE_KEYRING"
 
@@ -110,7 +109,7 @@ def test_cryptography_is_needed_only_with_keys(monkeypatch: pytest.MonkeyPatch) 
         "assert run('snapshot save backup --data plain'.split()) == 0\n"
         "run('keyring init new'.split())"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    done = run_python("-c", program)
     assert "pip install cryptography" in done.stderr
 
 

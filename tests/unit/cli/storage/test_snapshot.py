@@ -96,9 +96,7 @@ def test_restore_without_members_suggests_embedded(
 def test_a_young_member_without_a_snapshot_is_saved_from_its_log(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    world = Members(1)
-    world.start()
-    world.open()
+    world = Members(1).with_session()
     world.put("a", 1)
     world.do([["tally", "tally", 1, {}], "put_many", [[["a", 1], ["b", 2]]]])
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"

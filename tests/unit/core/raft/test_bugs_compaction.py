@@ -11,15 +11,15 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.raft import Append, AppendReply, Role, VoteRequest
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, configuration_batch, to
-
-
-def follower(last: int = 5, commit: int = 0, term: int = 1) -> Single:
-    """Follows node 2, with `last` entries of term 1 in single batches."""
-    server = Single(term=1)
-    server.step(2, append(term, (0, 0), *[(1, 1)] * last, commit=commit))
-    return server
-
+from tests.support.raft.single import (
+    Single,
+    append,
+    batches,
+    configuration_batch,
+    follower,
+    in_office,
+    to,
+)
 
 # -- A: elections ------------------------------------------------------------------------------
 
@@ -130,8 +130,7 @@ def test_bug_b14_a_stale_reply_does_not_end_the_need_for_a_snapshot() -> None:
 
 def test_a_late_answer_below_the_start_is_no_offence() -> None:
     """Reproduces a link that was closed over a match "inside a batch" that is merely gone."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     for _ in range(5):
         server.propose("x", "y")
     server.turn()
@@ -144,8 +143,7 @@ def test_a_late_answer_below_the_start_is_no_offence() -> None:
 
 def test_a_late_refusal_below_the_start_asks_for_no_snapshot() -> None:
     """It names what was missing when it was said; the follower has stored that since (bug B10)."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     for _ in range(8):
         server.propose("x")
     server.turn()

@@ -9,7 +9,7 @@ from folkmoot.core.raft import HardState, Role, TimeoutNow, VoteReply, VoteReque
 from folkmoot.core.types import NodeId
 from tests.support.raft.disk import Disk, Snapshot
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, to
+from tests.support.raft.single import Single, append, batches, in_office, to
 
 T = 0.5
 
@@ -97,8 +97,7 @@ def test_bug_a5_a_candidate_follows_the_leader_of_its_own_term() -> None:
 
 
 def test_bug_a6_a_success_of_an_older_term_moves_nothing() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.propose("a")
     server.turn()
     server.step(2, append(2))
@@ -251,8 +250,7 @@ def test_bug_a14_a_transfer_to_a_dead_target_ends_and_work_goes_on() -> None:
 
 
 def test_bug_a14_no_lease_during_a_transfer_nor_after_a_timeout_now_has_left() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     assert server.raft.lease_valid(server.now)
     server.propose("a")
     server.turn()

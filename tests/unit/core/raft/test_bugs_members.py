@@ -10,7 +10,7 @@ from folkmoot.core.errors import ConditionFailed, Unavailable, UsageError
 from folkmoot.core.raft import Append, Configuration, Role
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, to
+from tests.support.raft.single import Single, in_office, to
 
 
 def led(count: int, *spares: int) -> Network:
@@ -115,8 +115,7 @@ def test_bug_d1_no_change_before_an_entry_of_the_own_term_is_committed() -> None
 
 
 def test_bug_d2_one_change_at_a_time() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     index = server.raft.change_members(voters(1, 2, 3, 4), 0, server.now).last_index
     server.turn()
     with pytest.raises(Unavailable, match=f"the membership change at entry {index} is in progress"):
@@ -130,8 +129,7 @@ def test_bug_d2_one_change_at_a_time() -> None:
 
 
 def test_bug_d5_a_leader_that_leaves_does_not_count_itself_and_stays_to_the_end() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.raft.change_members(voters(2, 3), 0, server.now)
     server.turn()
     server.acknowledge(2)
@@ -184,8 +182,7 @@ def test_bug_a11_who_missed_it_disturbs_nobody() -> None:
 
 
 def test_bug_b14_who_comes_back_is_followed_anew() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     stale = server.newest_round
     for target in (voters(1, 2), voters(1, 2, 3)):
         server.raft.change_members(target, server.raft.configuration.index, server.now)
@@ -244,8 +241,7 @@ def test_4_2_2_who_is_no_voter_any_more_leads_once_more_where_it_is_needed() -> 
 
 
 def test_4_2_3_a_new_member_is_sent_the_whole_log() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.propose("a")
     server.turn()
     server.raft.change_members(voters(1, 2, 3, learners=[4]), 0, server.now)
@@ -272,8 +268,7 @@ def test_4_2_3_a_new_member_is_sent_the_whole_log() -> None:
     ],
 )
 def test_a_target_that_could_decide_nothing_is_refused(target: Configuration, text: str) -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     with pytest.raises(UsageError, match=text):
         server.raft.change_members(target, 0, server.now)
     assert server.raft.configuration.index == 0

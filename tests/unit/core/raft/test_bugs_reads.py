@@ -12,7 +12,7 @@ from folkmoot.core.raft import (
 )
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches
+from tests.support.raft.single import Single, append, batches, in_office
 
 T = 0.5
 LEASE = T * 0.9 / 1.1
@@ -82,8 +82,7 @@ def test_bug_c4_a_lease_counts_from_the_sending_of_the_heartbeat() -> None:
 
 
 def test_bug_c4_on_one_server_by_the_clock() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.wait(0.1)
     sent = server.now
     server.now += 0.2
@@ -93,8 +92,7 @@ def test_bug_c4_on_one_server_by_the_clock() -> None:
 
 
 def test_bug_c4_an_old_round_does_not_extend_a_lease() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     first, start = server.newest_round, server.now
     for _ in range(4):
         server.wait(0.1)
@@ -105,8 +103,7 @@ def test_bug_c4_an_old_round_does_not_extend_a_lease() -> None:
 
 def test_bug_c6_the_lease_is_checked_after_the_read() -> None:
     """SIGSTOP between the two: the check that comes last says no."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     value = server.raft.commit_index
     server.now += 60.0
     assert not server.raft.lease_valid(server.now)
@@ -135,16 +132,14 @@ def test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot() -> None:
 
 def test_bug_c8_a_clock_that_stands_still_is_the_drivers_fault_but_never_runs_back() -> None:
     """Time given backwards does not bring a lease back."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     start = server.now
     assert not server.raft.lease_valid(start + 10.0)
     assert not server.raft.lease_valid(start)
 
 
 def test_bug_c11_learners_confirm_no_reads_and_hold_up_no_lease() -> None:
-    server = Single(configuration=voters(1, 2, 3, learners=[4, 5]))
-    server.lead_in_office()
+    server = in_office(configuration=voters(1, 2, 3, learners=[4, 5]))
     server.wait(0.1)
     server.raft.read_index(1, server.now)
     server.turn()

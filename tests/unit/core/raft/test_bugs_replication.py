@@ -15,6 +15,7 @@ from tests.support.raft.single import (
     append,
     batches,
     configuration_batch,
+    in_office,
     to,
 )
 
@@ -171,8 +172,7 @@ def test_bug_b9_nothing_is_applied_before_the_own_disk_has_it() -> None:
 
 def test_bug_b10_shuffled_replies_never_lower_a_match() -> None:
     for seed in range(30):
-        server = Single()
-        server.lead_in_office()
+        server = in_office()
         for _ in range(6):
             server.propose("x")
             server.turn()
@@ -191,8 +191,7 @@ def test_bug_b10_shuffled_replies_never_lower_a_match() -> None:
 
 
 def test_bug_b10_a_refusal_is_believed_only_for_the_present_probe() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     for _ in range(5):
         server.propose("x")
         server.turn()
@@ -203,8 +202,7 @@ def test_bug_b10_a_refusal_is_believed_only_for_the_present_probe() -> None:
 
 
 def test_bug_b11_repeated_replies_trigger_nothing() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.propose("x")
     server.turn()
     server.acknowledge(2)
@@ -235,8 +233,7 @@ def test_bug_b11_duplication_does_not_amplify(loss: float) -> None:
 
 
 def test_bug_b14_a_reply_from_an_earlier_membership_is_dropped() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     leader = server.raft._leader
     assert leader is not None
     progress = leader._replication.progress[NodeId(2)]
@@ -251,8 +248,7 @@ def test_bug_b14_a_reply_from_an_earlier_membership_is_dropped() -> None:
 
 
 def test_bug_b14_a_stranger_moves_nothing() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     server.propose("x")
     server.turn()
     assert server.acknowledge(9) == []
@@ -261,8 +257,7 @@ def test_bug_b14_a_stranger_moves_nothing() -> None:
 
 def test_bug_b15_a_deposed_leader_says_so_at_once() -> None:
     """What was proposed ends as unknown: the server sees the role change in the same turn."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     for _ in range(100):
         server.propose("x")
     server.turn()

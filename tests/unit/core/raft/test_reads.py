@@ -13,7 +13,7 @@ from folkmoot.core.raft.heartbeat_rounds import Rounds
 from folkmoot.core.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
 from folkmoot.core.raft.trace import ReadsLost
 from folkmoot.core.types import NodeId
-from tests.support.raft.single import Single, append, to
+from tests.support.raft.single import Single, append, in_office, to
 
 
 def following(reads_max: int = 9) -> Single:
@@ -72,8 +72,7 @@ def test_a_read_not_yet_asked_is_lost_with_the_leader(change: Callable[[Single],
 
 
 def test_a_follower_that_reads_is_told_the_commit_index_with_the_answer() -> None:
-    core = Single()
-    core.lead_in_office()
+    core = in_office()
     core.step(2, ReadIndexRequest(1, 7))
     leader = core.raft._leader
     assert leader is not None

@@ -15,25 +15,26 @@ from folkmoot.core.raft import Append, AppendReply, LogPoint, Role
 from folkmoot.core.raft.trace import Compacted, Installed, ProgressChanged
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, configuration_batch, to
+from tests.support.raft.single import (
+    Single,
+    append,
+    batches,
+    configuration_batch,
+    follower,
+    in_office,
+    leader_with_empty_cache,
+    to,
+)
 
 
 def leader(entries: int = 9) -> Single:
     """Leads term 1 with `entries` entries in single batches, all applied, all acknowledged."""
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     for _ in range(entries - 1):
         server.propose("x")
     server.turn()
     for peer in (2, 3):
         server.acknowledge(peer)
-    return server
-
-
-def follower(last: int = 5, commit: int = 0) -> Single:
-    """Follows node 2 in term 1, with `last` entries in single batches."""
-    server = Single(term=1)
-    server.step(2, append(1, (0, 0), *[(1, 1)] * last, commit=commit))
     return server
 
 
@@ -196,10 +197,7 @@ def test_5_1_a_late_success_below_the_start_leads_nowhere() -> None:
 
 def test_a_log_read_under_way_for_what_is_gone_is_ignored() -> None:
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.acknowledge(3)
     server.refuse(2, 8, 3)
     assert [(r.peer, r.first_index) for r in server.last.log_reads] == [(2, 3)]
@@ -211,10 +209,7 @@ def test_a_log_read_under_way_for_what_is_gone_is_ignored() -> None:
 
 def test_batches_read_back_that_are_gone_meanwhile_are_not_sent() -> None:
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.acknowledge(3)
     server.refuse(2, 8, 3)
     server.raft.log_read(NodeId(2), old[2:5])
@@ -239,8 +234,7 @@ def test_a_pipeline_goes_on_where_only_what_is_in_flight_is_gone() -> None:
 
 
 def test_a_pipeline_whose_next_entry_is_gone_needs_the_snapshot() -> None:
-    server = Single(config=RaftConfig(window_batches=1))
-    server.lead_in_office()
+    server = in_office(config=RaftConfig(window_batches=1))
     for _ in range(5):
         server.propose("x")
         server.turn()

@@ -22,7 +22,7 @@ from folkmoot.core.raft import (
 )
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, to
+from tests.support.raft.single import Single, append, batches, in_office, to
 
 T = 0.5
 
@@ -277,8 +277,7 @@ def test_3_10_an_election_that_the_leader_asked_for_passes_over_stickiness() -> 
 
 
 def test_6_2_a_leader_that_hears_no_quorum_for_an_election_timeout_steps_down() -> None:
-    server = Single()
-    server.lead_in_office()
+    server = in_office()
     left = server.now
     while server.role() is Role.LEADER:
         server.time_out()
@@ -287,8 +286,7 @@ def test_6_2_a_leader_that_hears_no_quorum_for_an_election_timeout_steps_down() 
 
 
 def test_6_2_it_steps_down_by_itself_exactly_when_the_timeout_of_its_last_quorum_ends() -> None:
-    server = Single(configuration=voters(1, 2, 3, 4, 5))
-    server.lead_in_office()
+    server = in_office(configuration=voters(1, 2, 3, 4, 5))
     start = server.now
     for at in (0.2, 0.3):
         server.wait(start + at - server.now)

@@ -12,15 +12,9 @@ from folkmoot.core.raft.messages import INTEGER_MAX
 from folkmoot.core.raft.node import TERM_JUMP_MAX
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, command, voters
-from tests.support.raft.single import Single, append, batches, to
+from tests.support.raft.single import Single, append, batches, in_office, to
 
 T = 0.5
-
-
-def in_office(**options: object) -> Single:
-    server = Single(**options)  # type: ignore[arg-type]
-    server.lead_in_office()
-    return server
 
 
 # -- limits and refusals -----------------------------------------------------------------------

@@ -22,16 +22,10 @@ from folkmoot.core.raft import (
 from folkmoot.core.raft.trace import TransferChanged
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, to
+from tests.support.raft.single import Single, append, batches, in_office, to
 
 T = 0.5
 LEASE = T * 0.9 / 1.1
-
-
-def in_office(**options: object) -> Single:
-    server = Single(**options)  # type: ignore[arg-type]
-    server.lead_in_office()
-    return server
 
 
 def read(server: Single, *tokens: int) -> list[tuple[int, object]]:

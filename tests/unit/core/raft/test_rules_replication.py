@@ -13,15 +13,16 @@ from folkmoot.core.raft import Append, AppendReply, HardState
 from folkmoot.core.raft.trace import ProgressChanged
 from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, voters
-from tests.support.raft.single import Single, append, batches, to
+from tests.support.raft.single import (
+    Single,
+    append,
+    batches,
+    in_office,
+    leader_with_empty_cache,
+    to,
+)
 
 T = 0.5
-
-
-def in_office(**options: object) -> Single:
-    server = Single(**options)  # type: ignore[arg-type]
-    server.lead_in_office()
-    return server
 
 
 # -- §3.5 log replication ----------------------------------------------------------------------
@@ -325,10 +326,7 @@ def test_a_pipeline_without_replies_for_an_election_timeout_becomes_a_probe() ->
 
 def test_old_batches_are_asked_from_storage_and_sent_when_read() -> None:
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.raft.step(NodeId(2), AppendReply(2, 1, False, 8, 0, 2, 3, 0, False), server.now)
     ready = server.raft.ready()
     assert [(r.peer, r.first_index) for r in ready.log_reads] == [(2, 3)]
@@ -344,14 +342,10 @@ def test_old_batches_are_asked_from_storage_and_sent_when_read() -> None:
 
 def test_batches_read_back_too_late_are_not_sent() -> None:
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1)
-    server.lead_in_office()
+    server = in_office(log=old, term=1)
     server.raft.log_read(NodeId(2), old)
     assert server.turn() == [], "nobody waits for them"
-    server = Single(log=old, term=1)
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old)
     server.refuse(2, 8, 3)
     assert server.last.log_reads
     server.raft.log_read(NodeId(2), old[:2])
@@ -362,10 +356,7 @@ def test_batches_read_back_too_late_are_not_sent() -> None:
 def test_batches_read_back_keep_to_the_window() -> None:
     """Reproduces a window of 2 batches with 8 in flight: storage counts only bytes."""
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096, window_batches=2))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096, window_batches=2))
     server.refuse(2, 8, 3)
     server.raft.log_read(NodeId(2), old[2:])
     assert [m.batches for m in to(2, server.turn(), Append)] == [old[2:4]]
@@ -374,10 +365,7 @@ def test_batches_read_back_keep_to_the_window() -> None:
 def test_what_was_read_back_beyond_the_window_is_not_read_again() -> None:
     """Reproduces a leader that read a megabyte for each window of small batches."""
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096, window_batches=2))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096, window_batches=2))
     server.refuse(2, 8, 2)
     server.acknowledge(2, 1)
     server.raft.log_read(NodeId(2), old[1:])
@@ -392,10 +380,7 @@ def test_what_was_read_back_beyond_the_window_is_not_read_again() -> None:
 def test_batches_read_back_that_a_late_answer_has_settled_are_not_sent() -> None:
     """Reproduces a leader that ended with "sent 181, next is 184"."""
     old = batches(*[(1, 1)] * 8)
-    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096))
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.refuse(2, 8, 2)
     server.acknowledge(2, 1)
     assert [(r.peer, r.first_index) for r in server.last.log_reads] == [(2, 2)]
@@ -407,10 +392,7 @@ def test_batches_read_back_that_a_late_answer_has_settled_are_not_sent() -> None
 
 
 def test_a_failed_read_of_the_log_is_tried_again() -> None:
-    server = Single(log=batches(*[(1, 1)] * 8), term=1)
-    server.raft.log.applied(8)
-    server.raft.log.limit_cache(0)
-    server.lead()
+    server = leader_with_empty_cache(batches(*[(1, 1)] * 8))
     server.refuse(2, 8, 3)
     server.raft.log_read(NodeId(2), [])
     server.turn()

@@ -11,13 +11,10 @@ from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
 from tests.support.core.members import Members, Wired
+from tests.support.core.transfers import isolated
 from tests.support.replica.links import ADD, Client, follower_with_clients
 
 GET = [ADD[0], "get", []]
-
-
-def isolate(world: Members, node_id: int) -> None:
-    world.pass_on = lambda one: [] if node_id in (one.sender, one.target) else [one]
 
 
 def heal(world: Members) -> None:
@@ -32,7 +29,7 @@ def test_bug_b15_commands_that_a_deposed_leader_took_are_all_answered() -> None:
     world, _, _ = follower_with_clients(0)
     old = world.leader_id
     client = Client(world, old)
-    isolate(world, old)
+    isolated(world, old)
     client.send(client.commands(*[ADD] * 100))
     world.until(lambda: world.leader_id not in (0, old))
     heal(world)
@@ -68,7 +65,7 @@ def test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names() -> 
     """A watch reads its state with `at_least`: the revision from which on it gets events."""
     world, follower, (watcher,) = follower_with_clients(1)
     world.open()
-    isolate(world, follower)
+    isolated(world, follower)
     world.do(ADD)
     revision = world.leader.replica.multiplexer.index
     watcher.tell(encode(FrameType.READ, 1, "sequential", revision, 0, [GET]))

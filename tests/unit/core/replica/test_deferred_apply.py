@@ -11,10 +11,7 @@ from tests.support.replica.links import Client
 
 @pytest.fixture
 def world():
-    world = Members(storage=StorageConfig(segment_bytes=1 << 18, reserve_bytes=0))
-    world.start()
-    world.elect()
-    return world
+    return Members(storage=StorageConfig(segment_bytes=1 << 18, reserve_bytes=0)).with_leader()
 
 
 def follower_of(world):

@@ -28,13 +28,6 @@ COMMAND = encode_commands(7, 1, 0, 0, [[0, "names", []]])
 EVERY_COUNT = (1 << 32) - 1
 
 
-def members() -> Members:
-    world = Members()
-    world.start()
-    world.open()
-    return world
-
-
 def forward(world: Members, *groups: Group) -> None:
     """Say it to the leader as another member."""
     leader = world.leader
@@ -66,7 +59,7 @@ def test_a_forwarded_group_that_no_server_makes_is_refused_with_its_whole_frame(
     group: Group, why: str
 ) -> None:
     """Reproduces one that claimed billions of entries: it stopped every server, at each start."""
-    world = members()
+    world = Members().with_session()
     last_index = world.leader.replica.raft.last_index
     with pytest.raises(RemoteProtocolError, match=why):
         forward(world, Group(Kind.COMMANDS, 1, COMMAND), group)
@@ -95,7 +88,7 @@ def test_a_log_that_has_such_a_group_is_applied_compacted_and_read_at_a_start(
     group: Group,
 ) -> None:
     """One that got there before members' frames were checked."""
-    world = members()
+    world = Members().with_session()
     world.propose(group)
     for number in range(300):
         world.put(str(number % 3), b"x" * 100)

@@ -126,9 +126,7 @@ def test_a_leader_late_by_half_an_election_timeout_has_stood_still(
 
 def test_a_leader_whose_disk_took_long_has_stood_still() -> None:
     """The signs of life of that time wait in its sockets, and it would end their sessions."""
-    world = Members(3)
-    world.start()
-    world.elect()
+    world = Members(3).with_leader()
     replica, now = world.leader.replica, world.now
     stalls = replica.counts.stalls
     replica.turn(now)

@@ -276,9 +276,7 @@ def test_the_message_names_the_server_its_room_its_reserve_and_what_to_do() -> N
 
 def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_proposed() -> None:
     """The frames that three servers had taken filled disks whose reserve was smaller than those."""
-    world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
-    world.start()
-    world.elect()
+    world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16)).with_leader()
     leader = world.leader
     other = next(one for one in world.up if one is not leader)
     client = Client(world, other.node_id)

@@ -10,7 +10,7 @@ import pytest
 
 from folkmoot.core.server import server
 from folkmoot.system import clocks
-from tests.support.raft.single import Single
+from tests.support.raft.single import in_office
 
 
 def clock_of(readings: dict[str, float]) -> Callable[[], float]:
@@ -24,8 +24,7 @@ def clock_of(readings: dict[str, float]) -> Callable[[], float]:
 
 def lease_survives(**steps_s: float) -> bool:
     """Whether a fresh lease still holds after these clocks have jumped."""
-    leader = Single()
-    leader.lead_in_office()
+    leader = in_office()
     readings = dict.fromkeys(("CLOCK_REALTIME", "CLOCK_MONOTONIC", "CLOCK_BOOTTIME"), leader.now)
     clock = clock_of(readings)
     assert leader.raft.lease_valid(clock())

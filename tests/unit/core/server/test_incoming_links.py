@@ -185,9 +185,7 @@ def test_strangers_at_the_members_address_are_few() -> None:
 
 def test_a_member_has_one_link_and_the_newest_counts() -> None:
     """Reproduces greeted links without number: each had a descriptor, and room for 64 MiB."""
-    world = Members()
-    world.start()
-    world.elect()
+    world = Members().with_leader()
     incoming = IncomingLinks(
         world[1].replica, world.limits, lambda: world.now, lambda: None, lambda met: None
     )

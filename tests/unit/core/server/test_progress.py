@@ -67,7 +67,6 @@ def compacted() -> tuple[MemoryFiles, NodeConfig]:
     world = Members(1)
     world.configs = (config.member(),)
     world.start()
-    world.elect()
     world.open()
     for number in range(100):
         world.do([["count", "counter", 1, {}], "add", [1]])

@@ -26,7 +26,7 @@ from folkmoot.core.session.congestion import (
     window_after,
 )
 from folkmoot.core.session.pipeline import Command
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import Driver, client_with_target
 from tests.support.core.clients import in_virtual_time, world
 from tests.support.core.session_parts import answer_all
 
@@ -53,8 +53,7 @@ def test_the_window_is_what_is_answered_soon(
 
 def with_backlog(count: int) -> Driver:
     """A client that has just issued so many commands that each count for nearly a KiB."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for _ in range(count):
         client.issue(target, "add", b"x" * (1010 - COMMAND_BYTES))
     client.turn()
@@ -116,8 +115,7 @@ def test_a_slow_answer_narrows_the_window_unless_the_session_was_slow_to_come_as
 
 def test_tiny_commands_fill_the_window_too() -> None:
     """Reproduces a machine of 2 ms a command, of which no answer came within half a second."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for _ in range(1000):
         client.issue(target)
     client.turn()
@@ -133,8 +131,7 @@ def test_what_was_issued_before_closing_is_sent_whatever_the_pace() -> None:
 
 def test_commands_without_an_answer_do_not_put_the_keep_alive_off() -> None:
     """Reproduces sessions that were lost as their only signs of life stood in a long queue."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for _ in range(11):
         client.do(target)
         client.wait(0.1)
@@ -142,8 +139,7 @@ def test_commands_without_an_answer_do_not_put_the_keep_alive_off() -> None:
 
 
 def test_commands_that_are_answered_need_no_keep_alive() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for _ in range(50):
         client.do(target)
         answer_all(client, 0.1)

@@ -4,7 +4,7 @@ import pytest
 
 from folkmoot.core.protocol.client_frames import PROBE, FrameType
 from folkmoot.core.session.congestion import WINDOW_BYTES
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import Driver, client_with_target
 from tests.support.core.session_parts import answer_all
 
 
@@ -40,8 +40,7 @@ def test_an_older_server_gets_no_probes():
 
 
 def test_events_are_acknowledged_while_commands_are_throttled():
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for index in range(21, 25):
         client.event(index, index - 1 if index > 21 else 0, *range(100))
         client.do(target)

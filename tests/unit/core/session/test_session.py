@@ -22,7 +22,7 @@ from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import Driver, client_with_target
 
 COMMANDS, RESULTS = FrameType.COMMANDS, FrameType.RESULTS
 
@@ -102,8 +102,7 @@ def test_the_id_comes_with_the_first_answer_and_is_used_from_then_on() -> None:
 
 
 def test_an_error_is_the_answer_of_its_own_command_only() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     commands = [client.issue(target) for _ in range(3)]
     client.turn()
     client.results(2, 30, 1, None, 3, errors=[[1, "condition_failed", "no", {"version": 4}]])
@@ -114,8 +113,7 @@ def test_an_error_is_the_answer_of_its_own_command_only() -> None:
 
 
 def test_bug_g1_a_repeated_answer_completes_nothing_twice() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target)
     client.results(2, 30, "x")
     client.results(2, 30, "x")
@@ -130,8 +128,7 @@ def test_bug_g1_a_repeated_answer_completes_nothing_twice() -> None:
 def test_answers_that_do_not_fit_end_the_connection_not_the_session(
     first: int, values: list[Any]
 ) -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     commands = [client.do(target), client.do(target)]
     client.results(first, 30, *values)
     assert len(client.disconnects) == 1
@@ -186,8 +183,7 @@ def test_frames_are_cut_at_about_frame_bytes() -> None:
 
 
 def test_refused_commands_fail_as_not_applied_and_give_their_sequences_back() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     kept = client.do(target)
     refused = [client.do(target), client.do(target)]
     client.receive(FrameType.REFUSED_COMMANDS, 3, "overloaded", "65 MB wait")
@@ -200,8 +196,7 @@ def test_refused_commands_fail_as_not_applied_and_give_their_sequences_back() ->
 
 def test_what_was_sent_on_an_earlier_connection_is_never_called_refused() -> None:
     """The first copy may be in the log: the sequence must not be used for anything else."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target)
     client.lose()
     client.reconnect(sequence=1)
@@ -220,8 +215,7 @@ def test_what_was_sent_on_an_earlier_connection_is_never_called_refused() -> Non
 
 
 def test_bug_g9_resuming_repeats_exactly_what_has_no_answer() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     commands = [client.do(target, name) for name in "abcd"]
     client.results(2, 30, "A")
     client.event(31, 0, "e")
@@ -236,8 +230,7 @@ def test_bug_g9_resuming_repeats_exactly_what_has_no_answer() -> None:
 
 
 def test_bug_g8_what_is_issued_while_suspended_follows_what_is_repeated() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target, "before")
     client.lose()
     client.sent.clear()
@@ -286,8 +279,7 @@ def test_nothing_of_a_connection_counts_once_it_was_given_up() -> None:
 
     The command was refused when it was sent again, and the server answered the read behind it.
     """
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target)
     client.lose()
     client.reconnect(sequence=1)
@@ -330,8 +322,7 @@ def test_a_read_refused_as_malformed_everywhere_ends_and_the_session_lives() -> 
 
 
 def test_progress_between_refusals_counts_them_anew() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     for sequence in range(2, 8):
         command = client.do(target)
         client.receive(FrameType.REFUSED, "protocol", "a bad day")
@@ -449,8 +440,7 @@ def test_after_the_end_a_new_session_is_opened_with_a_new_secret() -> None:
 
 
 def test_resources_open_again_by_name_in_the_new_session() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     end(client)
     client.session(session_id=60)
     command = client.do(target)
@@ -459,8 +449,7 @@ def test_resources_open_again_by_name_in_the_new_session() -> None:
 
 
 def test_a_command_answered_with_the_sessions_end_ends_the_session() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target)
     client.results(2, 30, None, errors=[[0, "session_expired", "gone", None]])
     assert isinstance(command.error, SessionExpired)
@@ -468,8 +457,7 @@ def test_a_command_answered_with_the_sessions_end_ends_the_session() -> None:
 
 
 def test_events_and_answers_of_an_ended_session_are_passed_over() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target)
     end(client)
     client.results(2, 30, "late")
@@ -493,8 +481,7 @@ def test_an_answer_that_ends_the_session_tells_at_which_index() -> None:
 
 
 def test_a_new_session_acknowledges_nothing_of_the_old_one() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.event(30, 0, "tick")
     end(client)
     client.session(session_id=60)
@@ -506,8 +493,7 @@ def test_a_new_session_acknowledges_nothing_of_the_old_one() -> None:
 
 
 def test_closing_sends_what_was_issued_and_then_closes_the_session() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.issue(target, "last")
     client.core.close(client.now)
     client.turn()
@@ -674,8 +660,7 @@ def test_a_chain_that_reaches_further_back_is_accepted() -> None:
 
 
 def test_deleted_marks_the_target_for_its_holders() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.receive(FrameType.EVENTS, [[30, 0, [pack([5, "deleted", None])]]])
     assert target.deleted
     assert [event.kind for event in client.events] == ["deleted"]
@@ -697,8 +682,7 @@ def test_a_name_that_is_made_anew_by_a_command_under_way_is_the_new_resource() -
 
 
 def test_an_answer_that_says_deleted_marks_the_target() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target)
     client.results(2, 30, None, errors=[[0, "resource_deleted", "gone", None]])
     assert isinstance(command.error, ResourceDeleted)
@@ -759,8 +743,7 @@ def test_one_that_is_taken_back_takes_all_with_it() -> None:
 
 
 def test_a_released_target_is_closed_before_a_new_one_of_its_name_opens_it() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.core.traffic.release(target)
     client.issue(client.target(), "again")
     client.turn()
@@ -802,8 +785,7 @@ def test_what_could_not_be_closed_is_closed_with_the_next() -> None:
 
 
 def test_a_target_that_somebody_names_anew_already_is_not_closed() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     newer = client.target()
     client.core.traffic.release(target)
     client.do(newer)
@@ -839,8 +821,7 @@ def test_reads_of_one_turn_share_a_frame_per_consistency() -> None:
 
 
 def test_a_sequential_read_names_the_last_command_and_the_highest_index_seen() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.event(33, 0, "e")
     client.issue(target)
     client.read(target, Consistency.SEQUENTIAL)
@@ -976,8 +957,7 @@ class GivingBack(Command):
 
 def refused_with_others() -> Driver:
     """A client whose `leave` was refused between two others, and which has issued `join` since."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     before = client.issue(target)
     client.core.issue(GivingBack(target, "leave", ()))
     after = client.do(target)
@@ -1027,8 +1007,7 @@ def test_events_need_no_keep_alive_where_commands_go_out() -> None:
 
 
 def test_what_is_answered_right_behind_resuming_is_not_sent_again() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target, "a")
     client.do(target, "b")
     client.sent.clear()
@@ -1038,8 +1017,7 @@ def test_what_is_answered_right_behind_resuming_is_not_sent_again() -> None:
 
 
 def test_small_reads_of_many_parts_do_not_share_a_frame() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.sent.clear()
     for _ in range(2):
         query = Query(target, "get", (), Consistency.LINEARIZABLE, 0)

@@ -8,7 +8,7 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import Driver, client_with_target
 
 COMMANDS, READ, KEEP_ALIVE = FrameType.COMMANDS, FrameType.READ, FrameType.KEEP_ALIVE
 
@@ -25,8 +25,7 @@ def sent(client: Driver) -> list[tuple[int, list[str]]]:
 
 
 def test_a_refused_command_raises_storage_full_and_the_session_goes_on() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     command = client.do(target, "set")
     refuse(client, 2)
     assert type(command.error) is StorageFull
@@ -40,8 +39,7 @@ def test_a_refused_command_raises_storage_full_and_the_session_goes_on() -> None
 
 def test_what_was_sent_behind_a_refused_frame_is_sent_again_in_its_place() -> None:
     """A release behind a refused write must not be lost: the server did not even look at it."""
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     refused = [client.issue(target, "set"), client.issue(target, "set")]
     client.turn()
     release, delete = client.do(target, "release"), client.do(target, "delete")
@@ -56,8 +54,7 @@ def test_what_was_sent_behind_a_refused_frame_is_sent_again_in_its_place() -> No
 
 
 def test_each_frame_gets_its_own_refusal() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     first, second = client.do(target, "set"), client.do(target, "set")
     client.sent.clear()
     refuse(client, 2)
@@ -86,8 +83,7 @@ def test_what_is_sent_again_names_its_resource_anew() -> None:
 
 
 def test_what_is_to_be_sent_again_can_still_be_withdrawn_unsent() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target, "set")
     behind = client.do(target, "set")
     frame = (FrameType.REFUSED_COMMANDS, 0, pack((2, "storage_full", "full")))
@@ -100,8 +96,7 @@ def test_what_is_to_be_sent_again_can_still_be_withdrawn_unsent() -> None:
 
 
 def test_a_sequential_read_sees_what_was_issued_before_it_and_is_sent_again() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target, "set")
     client.do(target, "delete")
     behind = client.read(target, Consistency.SEQUENTIAL)
@@ -123,8 +118,7 @@ def test_a_client_whose_commands_are_refused_all_the_time_keeps_its_session() ->
     """Reproduces a session that expired: each refused command counted as a sign of life that had
     been sent, so no keep-alive ever was.
     """
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.sent.clear()
     number = 0
     for _ in range(600):  # 60 s of a session whose timeout is 3 s

@@ -28,7 +28,7 @@ from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.support.core.client_driver import CLUSTER, Driver
+from tests.support.core.client_driver import CLUSTER, Driver, client_with_target
 
 KEEP_ALIVE = FrameType.KEEP_ALIVE
 
@@ -132,8 +132,7 @@ def test_bug_i3_the_local_deadline_counts_from_sending_not_from_the_acknowledgem
 
 
 def test_an_answer_to_a_repeated_command_counts_from_its_first_sending() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.wait(0.5)
     client.do(target)
     sent_at = client.now
@@ -145,8 +144,7 @@ def test_an_answer_to_a_repeated_command_counts_from_its_first_sending() -> None
 
 
 def test_only_frames_that_were_answered_count_as_signs_of_life() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.wait(0.3)
     client.do(target)
     first_at = client.now
@@ -157,8 +155,7 @@ def test_only_frames_that_were_answered_count_as_signs_of_life() -> None:
 
 
 def test_an_answer_to_what_was_sent_before_the_last_acknowledged_sign_changes_nothing() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.wait(0.3)
     client.do(target)
     client.wait(0.7)
@@ -179,8 +176,7 @@ def test_an_acknowledgement_of_a_lost_connection_does_not_count() -> None:
 
 
 def test_bug_i3_the_local_deadline_ends_the_session_without_any_network() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     opened_at = client.now
     sent = client.do(target)
     client.lose()
@@ -512,8 +508,7 @@ FRAMES = st.lists(
 @pytest.mark.slow
 @given(FRAMES)
 def test_no_bytes_of_a_server_raise_out_of_the_bookkeeping(frames: list[tuple[int, bytes]]) -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.issue(target)
     query = client.read(target, Consistency.LINEARIZABLE)
     client.core.ask(AdminRequest("status", ()))

@@ -14,7 +14,7 @@ from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
 from folkmoot.core.session.traffic import PAUSE_S, Traffic
 from folkmoot.core.types import Consistency
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import Driver, client_with_target
 
 FRAME_BYTES = 4096
 ROOM_BYTES = FRAME_BYTES - 64
@@ -103,8 +103,7 @@ def test_closing_resources_does_not_count_as_asked_by_the_application() -> None:
 
 
 def test_an_answer_does_not_bring_back_a_target_that_was_released_meanwhile() -> None:
-    client = Driver().ready()
-    target = client.opened()
+    client, target = client_with_target()
     client.do(target)
     client.core.traffic.release(target)
     client.results(2, 30, None)

@@ -30,33 +30,7 @@ from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import REGISTRY, STORAGE, Members, OneMember, finish
-
-
-class Link:
-    """Keeps what was sent."""
-
-    frame_bytes_max = 1 << 20
-    unsent_bytes = 0
-    is_full = False
-
-    def __init__(self) -> None:
-        self.sent = bytearray()
-        self.is_closed = False
-
-    def send(self, data: bytes) -> None:
-        self.sent += data
-
-    def pause_reading(self) -> None:
-        """It sends nothing by itself."""
-
-    def resume_reading(self) -> None:
-        """It sends nothing by itself."""
-
-    def close(self, reason: str = "") -> None:
-        self.is_closed = True
-
-    def abort(self, reason: str) -> None:
-        self.close(reason)
+from tests.support.replica.links import Link
 
 
 class Operator:
@@ -86,11 +60,11 @@ class Operator:
 
     def answer(self, number: int) -> tuple[str | None, Any] | None:
         """The answer to a question, if there is one: error code and result."""
-        for frame_type, _, body in FrameReader(1 << 24).feed(bytes(self.link.sent)):
+        for frame_type, _, body in FrameReader(1 << 24).feed(b"".join(self.link.writes)):
             if frame_type == FrameType.ADMIN_RESULT:
                 found, code, result = decode(frame_type, body)
                 self.answers[found] = code, result
-        self.link.sent.clear()
+        self.link.writes.clear()
         return self.answers.get(number)
 
     def ask(self, operation: str, *arguments: Any) -> tuple[str | None, Any]:
@@ -128,11 +102,7 @@ class Operator:
 
 
 def cluster(count: int = 1) -> Members:
-    world = Members(count)
-    world.start()
-    world.elect()
-    world.open()
-    return world
+    return Members(count).with_session()
 
 
 def pins(member: OneMember) -> dict[str, int]:
@@ -377,10 +347,7 @@ def test_reads_that_wait_are_limited() -> None:
 
 
 def test_no_faster_than_the_rate() -> None:
-    world = Members(1, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1 << 10))
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(1, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1 << 10)).with_session()
     for at in range(10):
         world.put(f"k{at}", "." * 400)
     operator = Operator(world, world.leader)
@@ -393,10 +360,7 @@ def test_no_faster_than_the_rate() -> None:
 
 def test_what_waits_for_the_rate_is_not_taken_for_silence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backups, "SILENCE_S", 3.0)
-    world = Members(1, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1 << 10))
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(1, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1 << 10)).with_session()
     for at in range(30):
         world.put(f"k{at}", "." * 1000)
     operator = Operator(world, world.leader)

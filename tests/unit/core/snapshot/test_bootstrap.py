@@ -24,9 +24,7 @@ SMALL = LimitsConfig(value_bytes_max=100)
 
 
 def with_a_large_value() -> Members:
-    world = Members(1)
-    world.start()
-    world.open()
+    world = Members(1).with_session()
     world.do([["m", "map", 1, {}], "set", ["k", b"x" * 400]])
     return world
 

@@ -57,7 +57,7 @@ from tests.support.core.transfers import (
     used_bytes,
     world_of,
 )
-from tests.support.replica.links import FakeLink
+from tests.support.replica.links import Link
 
 pytestmark = pytest.mark.slow
 
@@ -426,10 +426,7 @@ def test_a_low_disk_alone_ends_no_transfer() -> None:
 
 def test_a_compaction_that_is_under_way_gives_way() -> None:
     """And nothing that was frozen of the old state goes into a later one."""
-    world = Members()
-    world.start()
-    world.elect()
-    world.open()
+    world = Members().with_session()
     for number in range(100):
         world.put(f"key {number % 60}", [number, "." * 100])
     world.settle()
@@ -470,10 +467,7 @@ def test_a_compaction_that_was_stopped_for_nothing_is_done_later(
 ) -> None:
     """What it had frozen must not get lost: items would live that are dead."""
     monkeypatch.setattr(compacting, "SLICE_BYTES", 1)
-    world = Members(2)
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(2).with_session()
     one = world.leader
     one.desk.holds_compactions = True
 
@@ -522,7 +516,7 @@ class Client:
     def __init__(self, one: OneMember, now: float) -> None:
         self.one = one
         self.now = now
-        self.link = ClosedLink()
+        self.link = Link()
         self.connection = ClientConnection(self.link, one.replica.clients.answers.unflushed)
         one.replica.add_connection(self.connection)
         self.send(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
@@ -540,15 +534,6 @@ class Client:
         return [decode(kind, body) for kind, _, body in frames if kind == frame_type]
 
 
-class ClosedLink(FakeLink):
-    """May be closed."""
-
-    reason = ""
-
-    def close(self, reason: str = "") -> None:
-        self.reason = reason
-
-
 SECRET = b"s" * SECRET_BYTES
 PUSH = [["scratch", "scratch", 1, {}], "push", ["once"]]
 WATCH = [["scratch", "scratch", 1, {}], "watch", []]
@@ -556,9 +541,7 @@ WATCH = [["scratch", "scratch", 1, {}], "watch", []]
 
 def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
     """What they sent takes effect once, and what they are owed is still owed."""
-    world = Members()
-    world.start()
-    world.elect()
+    world = Members().with_leader()
     follower = world[3] if world.leader_id != 3 else world[2]
     client = Client(follower, world.now)
     client.send(FrameType.OPEN_SESSION, SECRET, 100_000, "client")

@@ -65,7 +65,6 @@ def test_another_leader_with_the_same_snapshot_goes_on_with_it() -> None:
     """Four has it from the leader: the archive is the same, whoever sends it to five."""
     world = Members(5)
     world.start(1, 2, 3)
-    world.elect()
     world.open()
     for number in range(180):
         world.put(f"key {number % 60}", [number, "." * 100])
@@ -298,7 +297,6 @@ def test_a_slow_follower_under_load_catches_up(keep_max: int, has_space: bool, m
     storage = attrs.evolve(STORAGE, log_keep_bytes_max=keep_max, transfer_bytes_per_s=3000)
     world = world_of(storage=storage)
     recorder = Recorder(world)
-    world.elect()
     world.open()
     follower = world[3]
     end = world.now + 60
@@ -337,7 +335,6 @@ def test_the_rate_is_honoured_and_shared() -> None:
     rate = 5_000
     world = Members(5, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=rate))
     world.start(1, 2, 3)
-    world.elect()
     world.open()
     for number in range(180):
         world.put(f"key {number % 60}", [number, "." * 100])

@@ -29,10 +29,7 @@ def write(world: Members, count: int) -> None:
 
 def test_bug_e9_a_key_that_was_deleted_does_not_come_back_on_a_member_that_was_cut_off() -> None:
     """Bugs E9: its tombstone is compacted and trimmed away before the member ever saw it."""
-    world = Members()
-    world.start()
-    world.elect()
-    world.open()
+    world = Members().with_session()
     world.put("gone", 1)
     world.put("stays", 2)
     world.settle()
@@ -57,10 +54,9 @@ def test_bug_e9_a_key_that_was_deleted_does_not_come_back_on_a_member_that_was_c
 
 def test_bug_e10_a_member_that_is_away_for_a_day_does_not_hold_the_log() -> None:
     """Bugs E10: and it comes back by the snapshot."""
-    world = Members(storage=attrs.evolve(STORAGE, log_keep_bytes=10_000, log_keep_bytes_max=50_000))
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(
+        storage=attrs.evolve(STORAGE, log_keep_bytes=10_000, log_keep_bytes_max=50_000)
+    ).with_session()
     write(world, 10)
     world.settle()
     world[3].kill()
@@ -79,10 +75,7 @@ def test_bug_e10_a_member_that_is_away_for_a_day_does_not_hold_the_log() -> None
 
 
 def test_one_that_was_away_briefly_gets_the_log() -> None:
-    world = Members(storage=attrs.evolve(STORAGE, log_keep_bytes=30_000))
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(storage=attrs.evolve(STORAGE, log_keep_bytes=30_000)).with_session()
     write(world, 60)
     world.settle()
     away = next(one for one in world.up if one.node_id != world.leader_id)
@@ -98,10 +91,7 @@ def test_one_that_was_away_briefly_gets_the_log() -> None:
 
 
 def test_log_waits_for_one_that_lags_and_answers() -> None:
-    world = Members(storage=attrs.evolve(STORAGE, log_keep_bytes_max=40_000))
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(storage=attrs.evolve(STORAGE, log_keep_bytes_max=40_000)).with_session()
     slow = next(one for one in world.up if one.node_id != world.leader_id)
     write(world, 5)
     world.settle()
@@ -125,10 +115,7 @@ def test_log_waits_for_one_that_lags_and_answers() -> None:
 
 
 def test_a_full_disk_ends_a_compaction_and_nothing_else() -> None:
-    world = Members(1)
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(1).with_session()
     one = world.leader
     one.desk.holds_compactions = True
     while one.desk.compaction is None:
@@ -159,9 +146,7 @@ def test_a_start_reads_retained_log_only_if_that_pays(settings, keys, is_kept):
         index = world[1].replica.multiplexer.index
         world.until(lambda: world[1].replica.compacting.request(index))
 
-    world = Members(3, StorageConfig(log_keep_bytes=0))
-    world.start()
-    world.open()
+    world = Members(3, StorageConfig(log_keep_bytes=0)).with_session()
     write_and_compact(keys, "x" * 30_000)
     world.run(2.0)
     world[1].kill()

@@ -92,10 +92,7 @@ def restored(backup: Backup, count: int = 3, bump: int = BUMP) -> Members:
 
 def old_cluster() -> Members:
     """Three members with things, touched things, watchers and a hold that sessions own."""
-    world = Members(3)
-    world.start()
-    world.elect()
-    world.open()
+    world = Members(3).with_session()
     for at in range(40):
         world.put(f"k{at % 9}", at)
     world.do([["shelf", "shelf", 1, {}], "watch", []])
@@ -180,9 +177,7 @@ def test_it_compacts_restarts_and_is_saved_and_restored_again() -> None:
     for at in range(200):
         new.put(f"k{at % 20}", "." * 50)
     assert all(one.replica.compacting.index > BUMP + 100 for one in new.up)
-    again = Members(3, disks=new.disks())
-    again.start()
-    again.elect()
+    again = Members(3, disks=new.disks()).with_leader()
     again.settle()
     before = things(again)
     third = restored(compacted(again))

@@ -85,7 +85,6 @@ def test_a_snapshot_without_any_entry() -> None:
     """Bugs E6: nothing lives; there is the file of the state alone."""
     world = Members()
     world.start(1, 2)
-    world.elect()
     world.open()
     for number in range(150):
         world.do([["scratch", "scratch", 1, {}], "add", [number + 1]])

@@ -187,9 +187,7 @@ def test_members_whose_machines_take_other_configurations_notice_it() -> None:
 
 
 def test_what_no_constructor_took_stays_broken_when_all_are_mended() -> None:
-    world = Members(3, registry=Registry.of([Strict]))
-    world.start()
-    world.open()
+    world = Members(3, registry=Registry.of([Strict])).with_session()
     world.do([["new", "scratch", 1, {"start": 1}], "add", [1]])
     settle(world)
     for node_id in (1, 2, 3):
@@ -266,9 +264,7 @@ WRITE = [["good", "other", 1, {}], "echo", [bytes(1000), 1]]
 
 def test_a_machine_that_cannot_say_its_state_breaks_on_all_members_at_one_entry() -> None:
     """It stopped each server at its next compaction."""
-    world = Members(3, registry=Registry.of([Unsaved, Other]))
-    world.start()
-    world.open()
+    world = Members(3, registry=Registry.of([Unsaved, Other])).with_session()
     world.do([BAD, "add", [1]])
     while not all(broken(world)):
         world.do(WRITE)
@@ -324,9 +320,7 @@ def test_a_full_disk_does_not_repeat_a_failed_freeze_at_the_same_index():
 def test_a_low_disk_retries_a_failed_freeze_as_its_log_grows():
     """A lagging member receives its own report only after a backlog that may fill its disk."""
     storage = attrs.evolve(STORAGE, compaction_log_bytes=1 << 20)
-    world = Members(3, storage, registry=Registry.of([Unsaved, Other]))
-    world.start()
-    world.open()
+    world = Members(3, storage, registry=Registry.of([Unsaved, Other])).with_session()
     follower = next(one for one in world.up if one is not world.leader)
     follower.files.capacity_bytes = 1 << 30
     world.storage[follower.node_id] = attrs.evolve(STORAGE, reserve_bytes=1 << 30)

@@ -1,7 +1,5 @@
 """The rules of applying: order within an entry, fences, reads, faults, snapshots, determinism."""
 
-import subprocess
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -23,6 +21,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_open
 from tests import ROOT
 from tests.support.core.scratch import REGISTRY, Client, Log, named
+from tests.support.processes import run_python
 
 SUM = named("sum")
 
@@ -337,14 +336,7 @@ print(log.mux.digest().hex(), log.query(0, "list", "", "", 99))
 def test_bug_j1_the_order_of_hashes_decides_nothing() -> None:
     outputs = set()
     for seed in ("0", "1", "2"):
-        run = subprocess.run(
-            [sys.executable, "-c", SCENARIO],
-            cwd=ROOT,
-            env={"PYTHONHASHSEED": seed},
-            capture_output=True,
-            text=True,
-            timeout=50,
-        )
+        run = run_python("-c", SCENARIO, cwd=ROOT, env={"PYTHONHASHSEED": seed})
         assert run.returncode == 0, run.stderr
         outputs.add(run.stdout)
     assert len(outputs) == 1

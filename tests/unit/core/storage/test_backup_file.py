@@ -21,7 +21,7 @@ from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.transport.codec import pack
 from tests import ROOT
-from tests.support.storage.golden import as_text
+from tests.support.storage.golden import as_text, from_text
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Compactor, Contents, History, contents, equal, small_steps
 
@@ -204,12 +204,3 @@ def test_a_backup_of_version_1_is_read(rewrite: bool) -> None:
     assert backup.description().resources == RESOURCES
     records, entries = contents(backup.source())
     assert (len(records), len(entries), entries[0][0]) == (2, 26, 29)
-
-
-def from_text(text: str) -> bytes:
-    *lines, end = text.splitlines()
-    data = bytearray(int(end.split()[0], 16))
-    for line in lines:
-        at, _, hexes = line.partition("  ")
-        data[int(at, 16) : int(at, 16) + 16] = bytes.fromhex(hexes)
-    return bytes(data)

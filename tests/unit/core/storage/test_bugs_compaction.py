@@ -259,9 +259,7 @@ def test_bug_e8_a_log_behind_a_snapshot_begins_with_the_next_index() -> None:
 
 def test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_is_right() -> None:
     """Twice in a row; what was frozen for them goes into the next."""
-    stop = 0
-    while True:
-        stop += 1
+    for stop in itertools.count(1):
         compactor = begun(1, keys=40)
         compactor.write(30)
         compactor.compact()

@@ -8,6 +8,7 @@ goes with it; a transfer goes on where it was, and nothing that is whole is aske
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Callable, Iterator
 from random import Random
 from unittest import mock
@@ -192,9 +193,7 @@ def go_on(store: LogStore) -> None:
 @WORK
 @pytest.mark.parametrize("end", ENDS)
 def test_the_end_at_every_operation_of_a_compaction(end: str, work: type[Compacting]) -> None:
-    at = 0
-    while True:
-        at += 1
+    for at in itertools.count(1):
         one = work()
         one.files.cut_power_at = one.files.operations + at
         try:
@@ -211,9 +210,7 @@ def test_the_end_at_every_operation_of_a_compaction(end: str, work: type[Compact
 @WORK
 @pytest.mark.parametrize("operation", FAILING)
 def test_every_operation_of_a_compaction_fails(operation: str, work: type[Compacting]) -> None:
-    nth = 0
-    while True:
-        nth += 1
+    for nth in itertools.count(1):
         one = work()
         one.files.fail(operation, nth)
         try:
@@ -283,9 +280,7 @@ def test_a_transfer_comes_to_its_end(receiver: str) -> None:
 @pytest.mark.parametrize("receiver", RECEIVERS)
 @small_steps()  # tests/search/planted calls it without fixtures
 def test_the_end_at_every_operation_of_a_transfer(receiver: str, end: str) -> None:
-    at = 0
-    while True:
-        at += 1
+    for at in itertools.count(1):
         one = Transfer(receiver)
         one.files.cut_power_at = one.files.operations + at
         try:
@@ -300,9 +295,7 @@ def test_the_end_at_every_operation_of_a_transfer(receiver: str, end: str) -> No
 
 @pytest.mark.parametrize("operation", FAILING)
 def test_every_operation_of_a_transfer_fails(operation: str) -> None:
-    nth = 0
-    while True:
-        nth += 1
+    for nth in itertools.count(1):
         one = Transfer("lagging")
         one.files.fail(operation, nth)
         try:
@@ -318,9 +311,7 @@ def test_every_operation_of_a_transfer_fails(operation: str) -> None:
 @pytest.mark.parametrize("end", ENDS)
 def test_the_end_at_every_operation_of_a_restart_within_an_install(end: str) -> None:
     """The files had been moved, and MANIFEST did not say so: they are taken back."""
-    at = 0
-    while True:
-        at += 1
+    for at in itertools.count(1):
         one = Transfer("lagging")
         receive(one.store.incoming, one.source, 700, one.whole.add)
         one.files.fail("extend")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import random
+from collections.abc import Iterator
 
 import pytest
 
@@ -33,58 +35,49 @@ def disk_of(log: Log) -> MemoryFiles:
     return files
 
 
-@pytest.mark.parametrize("survive", range(len(SURVIVE)))
-@pytest.mark.parametrize("name", SCENARIOS)
-def test_crash_at_every_operation(name: str, survive: int) -> None:
-    at = 0
-    while True:
-        at += 1
+def power_cuts(name: str) -> Iterator[tuple[int, MemoryFiles, Step]]:
+    """Run a scenario with the power cut at each operation in turn, and finally without a cut.
+
+    Yield the number of the operation, the disk, and the last step that began.
+    """
+    for at in itertools.count(1):
         log = prepared()
         files = disk_of(log)
         files.cut_power_at = files.operations + at
-        step, cut = SCENARIOS[name][0], False
         try:
             for step in SCENARIOS[name]:
                 step.act(log)
         except PowerCut:
-            cut = True
+            yield at, files, step
+        else:
+            assert at > 2, "the power was never cut"
+            yield at, files, step
+            return
+
+
+@pytest.mark.parametrize("survive", range(len(SURVIVE)))
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_crash_at_every_operation(name: str, survive: int) -> None:
+    for at, files, step in power_cuts(name):
         files.crash(random.Random(at * 10 + survive), SURVIVE[survive])
         check(files, step)
-        if not cut:
-            assert at > 2, "the power was never cut"
-            return
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_killed_at_every_operation_and_the_power_cut_after_recovery(name: str) -> None:
     """What a restarted server saw, and has spoken of since, a power cut must not take back."""
-    at = 0
-    while True:
-        at += 1
-        log = prepared()
-        files = disk_of(log)
-        files.cut_power_at = files.operations + at
-        step, cut = SCENARIOS[name][0], False
-        try:
-            for step in SCENARIOS[name]:
-                step.act(log)
-        except PowerCut:
-            cut = True
+    for at, files, step in power_cuts(name):
         files.kill()
         log = Log(files)
         found, state = log.all(), log.store.hard_state
         assert found in [list(one) for one in step.logs]
         files.crash(random.Random(at), survive=0.0)
         check(files, Step(lambda _: None, [found], (state,)))
-        if not cut:
-            return
 
 
 @pytest.mark.parametrize("survive", range(len(SURVIVE)))
 def test_crash_at_every_operation_of_making_a_directory(survive: int) -> None:
-    at = 0
-    while True:
-        at += 1
+    for at in itertools.count(1):
         files = MemoryFiles()
         files.cut_power_at = at
         try:
@@ -100,9 +93,7 @@ def test_crash_at_every_operation_of_making_a_directory(survive: int) -> None:
 @pytest.mark.parametrize("survive", range(len(SURVIVE)))
 def test_crash_at_every_operation_of_a_recovery(survive: int) -> None:
     """Of one that has everything to do: tear, repair, remove what is left over."""
-    at = 0
-    while True:
-        at += 1
+    for at in itertools.count(1):
         log = prepared()
         log.store.prepare()
         log.write(batches(9, 9))

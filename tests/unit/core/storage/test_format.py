@@ -21,6 +21,7 @@ from tests import ROOT
 from tests.support.storage.golden import (
     COMPACTED,
     as_text,
+    from_text,
     golden_compacted_disk,
     golden_disk,
 )
@@ -35,12 +36,7 @@ FILES = [(disk, name) for disk, made in DISKS.items() for name in sorted(made())
 
 
 def as_bytes(path: Path) -> bytes:
-    *lines, end = path.read_text().splitlines()
-    data = bytearray(int(end.split()[0], 16))
-    for line in lines:
-        at, _, hexes = line.partition("  ")
-        data[int(at, 16) : int(at, 16) + 16] = bytes.fromhex(hexes)
-    return bytes(data)
+    return from_text(path.read_text())
 
 
 def golden(disk: str) -> dict[str, bytes]:

@@ -76,6 +76,15 @@ def slow() -> Iterator[Server]:
     server.store.close()
 
 
+def block_in_first_sync(slow: Server) -> SlowFiles:
+    files = slow.files
+    assert isinstance(files, SlowFiles)
+    files.slow = True
+    slow.submit(1)
+    assert files.arrived.acquire(timeout=WAIT_S)
+    return files
+
+
 def test_a_write_is_reported_when_durable(tmp_path: Path) -> None:
     server = Server(DirectoryFiles(tmp_path))
     server.submit(1)
@@ -86,11 +95,7 @@ def test_a_write_is_reported_when_durable(tmp_path: Path) -> None:
 
 
 def test_everything_that_waits_becomes_one_group(slow: Server) -> None:
-    files = slow.files
-    assert isinstance(files, SlowFiles)
-    files.slow = True
-    slow.submit(1)
-    assert files.arrived.acquire(timeout=WAIT_S)
+    files = block_in_first_sync(slow)
     for index in range(2, 8):
         slow.submit(index)
     assert not slow.writer.idle
@@ -106,11 +111,7 @@ def test_everything_that_waits_becomes_one_group(slow: Server) -> None:
 
 def test_bug_f8_a_slow_disk_does_not_stop_the_loop(slow: Server) -> None:
     """`submit` returns while the disk stands still, and nothing is reported before it moves."""
-    files = slow.files
-    assert isinstance(files, SlowFiles)
-    files.slow = True
-    slow.submit(1)
-    assert files.arrived.acquire(timeout=WAIT_S)
+    files = block_in_first_sync(slow)
     slow.submit(2)
     assert slow.durable.empty()
     assert slow.store.durable_index == 0
@@ -134,11 +135,7 @@ def test_an_inline_write_is_durable_when_it_returns() -> None:
 
 
 def test_an_inline_write_must_not_overtake(slow: Server) -> None:
-    files = slow.files
-    assert isinstance(files, SlowFiles)
-    files.slow = True
-    slow.submit(1)
-    assert files.arrived.acquire(timeout=WAIT_S)
+    files = block_in_first_sync(slow)
     with pytest.raises(AssertionError, match="1 jobs wait"):
         slow.writer.write_inline([Write(3, None, None, [batch(2)])])
     files.slow = False

@@ -16,6 +16,7 @@ import folkmoot
 from folkmoot.primitives.grants.claim import Outcome
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
+from tests.support.primitives.simulated import simulate_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
@@ -27,10 +28,7 @@ def simulated(test: Callable[[Any], Awaitable[None]]) -> Callable[[], None]:
         async with folkmoot.open() as cluster:
             await test(cluster)
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(app)
-
-    return lambda: simulate(main)
+    return lambda: simulate_process(app)
 
 
 @simulated

@@ -10,6 +10,7 @@ from folkmoot.core.errors import LimitExceeded
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
+from tests.support.primitives.simulated import simulate_process
 
 
 def queue(items: int, **config: int) -> MachineHarness:
@@ -209,10 +210,7 @@ def test_an_item_that_makes_its_job_misuse_the_library_only_fails() -> None:
             with anyio.fail_after(5), pytest.raises(folkmoot.UsageError, match="async def"):
                 await jobs.run(print)  # type: ignore[arg-type]
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(worker)
-
-    simulate(main)
+    simulate_process(worker)
 
 
 def test_if_dead_spares_an_item_that_was_retried() -> None:

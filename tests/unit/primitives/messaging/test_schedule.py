@@ -14,6 +14,7 @@ from folkmoot.core.errors import ConditionFailed
 from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
+from tests.support.primitives.simulated import simulate_process
 
 pytestmark = pytest.mark.slow
 
@@ -83,10 +84,7 @@ def test_a_long_job_is_reported_from_outside_any_task(monkeypatch, caplog) -> No
             with anyio.move_on_after(4):
                 await cluster.schedule("s", every=1).run(lambda _: anyio.sleep_forever())
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(worker)
-
-    simulate(main)
+    simulate_process(worker)
     assert "later occurrences are skipped" in caplog.text
 
 
@@ -185,10 +183,7 @@ def test_a_job_that_misuses_the_library_does_not_end_the_schedule() -> None:
             with anyio.fail_after(130), pytest.raises(folkmoot.UsageError, match="async def"):
                 await cluster.schedule("s", every=60).run(print)  # type: ignore[arg-type]
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(worker)
-
-    simulate(main)
+    simulate_process(worker)
     assert ran == [60, 120]
 
 
@@ -247,10 +242,7 @@ def test_who_sleeps_until_its_time_hears_that_the_cluster_is_closed(kind: str) -
                 tasks.start_soon(wait, cluster)
                 await anyio.sleep(5)
 
-    async def main(simulation: Simulation) -> None:
-        await simulation.start(worker)
-
-    simulate(main)
+    simulate_process(worker)
 
 
 def with_schedule(test, job_s):

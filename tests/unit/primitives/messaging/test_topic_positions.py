@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot import Gap
-from folkmoot.testing import simulate
+from tests.support.primitives.simulated import simulate_process
 
 READERS = {
     "subscriber": lambda topic, since: topic.subscribe(since=since),
@@ -33,10 +33,7 @@ def run(test):
         async with folkmoot.open() as cluster:
             await test(cluster)
 
-    async def main(simulation):
-        await simulation.start(program)
-
-    simulate(main)
+    simulate_process(program)
 
 
 @each_reader

@@ -11,10 +11,7 @@ from tests.support.core.scratch import SMALL, named
 
 
 def cluster(count: int) -> Members:
-    world = Members(count, limits=SMALL)
-    world.start()
-    world.open()
-    return world
+    return Members(count, limits=SMALL).with_session()
 
 
 def said(world: Members, name: str) -> list[object]:

@@ -168,9 +168,7 @@ def test_what_one_turn_does_not_apply_the_next_one_does(monkeypatch: pytest.Monk
 
 
 def test_a_compaction_that_is_due_begins_between_two_batches_and_goes_on_at_once() -> None:
-    world = Members(1)
-    world.start()
-    world.open()
+    world = Members(1).with_session()
     replica, began = quiet(world), 0
     for number in range(60):
         world.sequence += 1

@@ -77,9 +77,7 @@ class Unsized(Machine):
 
 def cluster(count: int = 1) -> Members:
     Cell.read.clear()
-    world = Members(3, registry=Registry.of([Cell, Unsized, MapMachine]))
-    world.start()
-    world.open()
+    world = Members(3, registry=Registry.of([Cell, Unsized, MapMachine])).with_session()
     world.do(*[[named(f"c{n}", "cell"), "put", [n]] for n in range(count)])
     world.run(0.5)
     return world
@@ -205,9 +203,7 @@ def test_what_lies_within_a_members_window_and_is_not_in_it_is_missing(first: in
 
 
 def test_a_server_that_is_alone_reads_nothing() -> None:
-    world = Members(1, registry=Registry.of([Cell]))
-    world.start()
-    world.open()
+    world = Members(1, registry=Registry.of([Cell])).with_session()
     world.do([named("c0", "cell"), "put", [1]])
     Cell.read.clear()
     rounds(world, 2)

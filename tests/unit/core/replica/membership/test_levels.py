@@ -68,9 +68,7 @@ def level(world: Members) -> int:
 
 
 def test_bug_j5_what_a_command_does_changes_once_all_members_know_the_new_version() -> None:
-    world = Members(registry=OLD)
-    world.start()
-    world.open()
+    world = Members(registry=OLD).with_session()
     world.do(STEP)
     for node_id in (1, 2):
         upgrade(world, node_id)
@@ -94,9 +92,7 @@ def test_bug_j5_what_a_command_does_changes_once_all_members_know_the_new_versio
 
 
 def test_a_newcomer_that_does_not_know_what_is_in_force_is_not_taken_in() -> None:
-    world = Members(1, registry=NEW)
-    world.start()
-    world.open()
+    world = Members(1, registry=NEW).with_session()
     world.until(lambda: level(world) == 2)
     world.registries[1] = OLD
     with pytest.raises(
@@ -108,9 +104,7 @@ def test_a_newcomer_that_does_not_know_what_is_in_force_is_not_taken_in() -> Non
 
 def test_a_member_that_went_back_before_it_heard_of_a_higher_feature_level_stops() -> None:
     """Reproduces one that ran on for ever and took no entry: a voter was lost, and looked alive."""
-    world = Members()
-    world.start()
-    world.open()
+    world = Members().with_session()
     leader = world.leader.replica.raft
     later = attrs.evolve(leader.configuration, levels={"": 99})
     group = Group(Kind.CONFIGURATION, 1, later.to_payload())
@@ -134,9 +128,7 @@ def test_levels_only_rise() -> None:
 
 def test_a_newcomer_applies_the_log_from_what_the_cluster_began_with() -> None:
     """Reproduces one that took the first entries for the old version's: its state differed."""
-    world = Members(1, registry=NEW)
-    world.start()
-    world.open()
+    world = Members(1, registry=NEW).with_session()
     world.do(STEP)
     world.join()
     world.settle()

@@ -267,9 +267,7 @@ def test_the_end_of_an_older_connection_does_not_take_a_sessions_opening_with_it
 
 def test_only_a_client_with_a_session_may_send_large_frames() -> None:
     """900 that had only said HELLO sent almost all of a MiB each, and took a server's memory."""
-    world = Members(1)
-    world.start()
-    world.elect()
+    world = Members(1).with_leader()
     clients, link = world[1].replica.clients, Link()
     connection = ClientConnection(link, clients.answers.unflushed)
     world[1].replica.add_connection(connection)

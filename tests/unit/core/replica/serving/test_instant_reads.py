@@ -105,9 +105,7 @@ def test_an_unusual_read_is_left_to_the_turn(read: dict[str, Any]) -> None:
 
 
 def test_a_leader_with_followers_confirms_each_read() -> None:
-    world = Members(3)
-    world.start()
-    world.elect()
+    world = Members(3).with_leader()
     assert not is_instant(ready_client(world))
 
 

@@ -254,9 +254,7 @@ def test_a_read_of_an_index_that_is_to_come_is_refused(level: str) -> None:
 
 
 def test_a_server_that_lags_answers_when_it_has_come_as_far_as_its_client() -> None:
-    world = Members(3)
-    world.start()
-    world.elect()
+    world = Members(3).with_leader()
     follower = next(one for one in world.up if one is not world.leader)
     client = Client(world, follower.node_id)
     world.pass_on = lambda one: [] if one.target == follower.node_id else [one]
