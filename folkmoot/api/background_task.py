@@ -76,8 +76,9 @@ class BackgroundTask:
     async def wait_ended(self) -> None:
         """Wait until the function ends. The caller must already have asked it to stop.
 
-        The wait is shielded from cancellation, except inside a callback. Raises UsageError if the
-        function is still running in a different event loop.
+        The wait is shielded from cancellation, except inside an application callback or worker job
+        that the cluster runs. Raises UsageError if the function is still running in a different
+        event loop.
         """
         if self._ended.is_set():
             return
@@ -93,7 +94,7 @@ class BackgroundTask:
         try:
             with self._scope:
                 await self._function(self._started.set)
-        # the task that starts or closes this one raises it
+        # Store the error, so that `start` or the caller of `wait_ended` can raise it.
         except Exception as error:  # noqa: BLE001
             self.error = error
         finally:

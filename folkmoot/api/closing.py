@@ -1,5 +1,7 @@
 """The first phase of closing a cluster: stop the code that uses grants before releasing them.
 
+A grant is a held lock, permit, leadership or job, and a block is the code that runs under one.
+
 1. Tasks that are already cancelled finish their cleanup undisturbed.
 2. The remaining blocks are told to stop. From now on, only their cleanup can acquire grants.
 3. Code that still uses a grant acquired during that cleanup is stopped in the same way.
@@ -35,7 +37,9 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 
 
 class Closing:
-    """Stops the code that holds any grant in `requests`, and pauses `clients` meanwhile.
+    """Stops the code that holds any grant in `requests`, before `clients` are closed.
+
+    Meanwhile the clients are paused: only the cleanup of that code can acquire new grants.
 
     Concurrent closes of one cluster share `excluded`, so that they do not wait for each other.
     """
@@ -55,7 +59,10 @@ class Closing:
         """
 
     def exclude_caller(self) -> None:
-        """Exempt the caller and its enclosing grants from the close that it is about to await."""
+        """Keep the close from waiting for the calling task, or for the grants that it runs under.
+
+        The caller is about to wait for the close, so each would otherwise wait for the other.
+        """
         self._excluded.update((caller(), *ENCLOSING.get()))
 
     async def end_holders(self) -> None:
@@ -70,7 +77,8 @@ class Closing:
     async def holders_ended(self) -> AsyncIterator[None]:
         """Stop the code that holds grants, then run the block, which should close the clients.
 
-        Calls whose waiting requests were withdrawn are woken only after the block.
+        Stopping the holders also withdraws requests that are still waiting for a grant. The calls
+        that made those requests are woken only after the block.
         """
         try:
             if pools := pools_of(*self._clients):
@@ -96,15 +104,17 @@ class Closing:
     def _held_while_paused(self) -> list[Claim]:
         """Pause the clients if necessary, and return the grants whose holders must stop next.
 
-        Another close or a hand-over may have paused the clients already. Each call checks again,
-        because a hand-over can fail and end its pause.
+        A pause keeps the clients from acquiring grants, except during cleanup. Another close or a
+        hand-over may have paused the clients already. Each call checks again, because a hand-over
+        can fail and end its pause.
         """
         if self._clients and all(client.leaving is None for client in self._clients):
             self._pause = Pause(self._clients, CLOSE)
         held = self._held()
         inside = [one for one in held if one.owner is not None]
         self._stopping.update(filter(_is_paused, held))
-        # Grants that were acquired during cleanup are stopped only after the earlier blocks end.
+        # A holder that is told to stop may acquire further grants in its cleanup. Stop the code
+        # under those grants only once all the holders that were told earlier have ended.
         if self._stopping.isdisjoint(inside):
             self._stopping = set(held)
         return [one for one in inside if one in self._stopping]
@@ -122,7 +132,11 @@ class Closing:
                 guard.mark_overdue()
 
     def _held(self) -> list[Claim]:
-        """Return the grants whose holders are running."""
+        """Return the grants that the close must wait for, because their holders are still running.
+
+        This omits grants of closed clients, grants and holders in `_excluded`, and holders that
+        have already exceeded their time for cleanup.
+        """
         return [
             claim
             for claim in claims_among(self._requests())

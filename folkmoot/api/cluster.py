@@ -198,7 +198,10 @@ class Cluster:
         """In a copy made by `again`, the cluster ID and members that the original had learned."""
         self._closing = Closing(self._client.requests.all, [self._client])
         self._leaving: Waiter[bool]
-        """Resolved when the cluster must close. True means not to reconnect just to close."""
+        """Resolved when the cluster must close.
+
+        The result is True if a disconnected client should not reconnect just to close its session.
+        """
 
     # entering and leaving
 
@@ -232,8 +235,9 @@ class Cluster:
     async def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
 
-        Other tasks that hold a grant get 10 seconds to end. Those that are already cancelled finish
-        first, and the other blocks are then cancelled.
+        The running jobs of workers first get their `grace` period. Then other tasks that hold a
+        grant, such as a lock, get 10 seconds to end. Those that are already cancelled finish first,
+        and the other blocks are then cancelled.
 
         If all asyncio tasks are cancelled, as by `asyncio.run()` after `sys.exit()`, the cluster
         and any embedded server keep running until those tasks have ended, for up to 10 seconds. The
@@ -264,7 +268,11 @@ class Cluster:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close the cluster. After cancellation or a request to exit, do not reconnect for it."""
+        """Close the cluster.
+
+        If the block ended with a cancellation, `SystemExit` or `KeyboardInterrupt`, a disconnected
+        client does not reconnect just to close its session.
+        """
         await self._close(hurried=exc is not None and not isinstance(exc, Exception))
 
     async def _run(self, started: Callable[[], None]) -> None:
@@ -286,7 +294,8 @@ class Cluster:
                 if self._shared_dir and self._client.config.session_lifetime == "process":
                     self._client.proofs = SessionProofs(self._shared_dir)
             else:
-                from folkmoot.node import Node  # lazy: other clients never load the server
+                # Import late, so that only programs with an embedded server load its code.
+                from folkmoot.node import Node
 
                 self._data_dir = self._data_dir and data_directory(self._data_dir)
                 if self._data_dir is not None:
@@ -321,7 +330,11 @@ class Cluster:
                 raise
 
     async def _reach_server(self, stack: AsyncExitStack, way: AbstractAsyncContextManager[R]) -> R:
-        """Enter a transport or an embedded node, and apply `count_downtime` to its directory."""
+        """Enter `way`, a transport or an embedded node, on `stack`.
+
+        If the cluster has a shared or embedded data directory, this also applies the client's
+        `count_downtime` setting to that directory.
+        """
         if (root := self._shared_dir or self._data_dir) is not None:
             from folkmoot.core.storage.opening import opened
 
@@ -329,7 +342,10 @@ class Cluster:
         return await stack.enter_async_context(way)
 
     def _log_failure(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        """Log an error that ended the client. `close` raises it too, but may never be called."""
+        """Log an error that ended the client before the cluster was asked to close.
+
+        `close` raises the error too, but the application may never call it.
+        """
         if isinstance(error, Exception) and not self._leaving.done:
             self._client.log_error("the client", error)
 
@@ -724,7 +740,8 @@ class Cluster:
                 doubles with each attempt.
         """
         config = Queue.configuration(size, attempts, dead_letters)
-        if dead_letters == DEAD_MAX:  # the default needs no feature level
+        # Omit the default value, so that the queue also opens on servers that lack this setting.
+        if dead_letters == DEAD_MAX:
             del config["dead_letters"]
         resource = self._builtin(name, "queue", config=config)
         return Queue(resource, type, codec=_bound(resource, codec), retry_delay=retry_delay)
@@ -739,7 +756,8 @@ class Cluster:
     ) -> Schedule:
         """Return the named schedule.
 
-        All processes that run it must use the same timing. `describe()` needs none.
+        All processes that run it must use the same timing. To call only `describe()` or `forget()`,
+        omit both `cron` and `every`.
 
         Args:
             name: The resource's name.
@@ -815,8 +833,8 @@ class Cluster:
         The call holds the free locks while it waits for the rest. With `timeout=0` it acquires
         nothing unless all are free.
 
-        If the process has taken over some of the locks, `locks` releases them first when keeping
-        them would put it ahead of earlier waiters.
+        If the process has received some of the locks through `take_over()`, `locks` releases them
+        first when keeping them would put it ahead of earlier waiters.
 
         Args:
             *names: The names of the locks.
@@ -927,9 +945,9 @@ class Cluster:
     ) -> Callable[[Callable[P, Awaitable[Any]]], Callable[P, Awaitable[Any]]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        Calls run one at a time across all processes. If the lock is lost, the call raises
-        `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
-        only once per occurrence, use `schedule()`.
+        Calls run one at a time across all processes, or with `key`, one at a time for each key. If
+        the lock is lost, the call raises `LockLost`. A coroutine stops at once, but a blocking
+        function runs to its end. To run a job only once per occurrence, use `schedule()`.
 
         As with the `run` methods, the work counts as finished when the function returns, so wait
         for anything that you submit to a pool. Braces have a meaning only in `key`, not in the
@@ -1088,7 +1106,8 @@ class Cluster:
     def again(self) -> Cluster:
         """Return a new, unstarted `Cluster` with the same addresses and settings.
 
-        It inherits the members and the cluster ID that this one has learned.
+        It inherits the members and the cluster ID that this one has learned from remote servers,
+        unless this one is closed and its URL is still up to date.
         """
         config = self._client.config
         copy = Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
@@ -1110,7 +1129,11 @@ class Cluster:
         return core.connector.addresses
 
     def _with_process_lifetime(self) -> Cluster | None:
-        """Return an unstarted copy with the process lifetime, if that would change anything."""
+        """Return an unstarted copy with `session_lifetime="process"`.
+
+        Returns None if this cluster already has that setting, or does not use `shared://`, the only
+        kind of URL that supports it.
+        """
         if self._shared_dir is None or self._client.config.session_lifetime == "process":
             return None
         config = attrs.evolve(self._client.config, session_lifetime="process")
@@ -1424,7 +1447,10 @@ class Cluster:
 
 
 def _bound(resource: ResourceHandle, codec: object) -> Any:
-    """Wrap a `codec=` argument so that the proxy sets and follows the resource's recorded codec."""
+    """Wrap a `codec=` argument, to tie it to the codec that the cluster records for the resource.
+
+    The proxy can then create that record, and uses the recorded codec if `codec` is None.
+    """
     return ResourceCodec(resource.target, codec)
 
 

@@ -1,8 +1,9 @@
 """Grants that belong to a lease and are identified by a string, for the stateless HTTP gateway.
 
 No client tracks such a grant. Its ID contains the lease's ID and the fencing token, so any client
-can act on it. This module never acquires a grant, and its commands are fenced with that token, so a
-stale ID cannot affect a later grant.
+with the identity that created the lease can act on it. This module never acquires a grant, and its
+commands are fenced with that token, so a stale ID cannot affect a later grant. A service
+registration has no token, and is identified by its lease, service and address.
 
 A grant *owns* its lease if the lease was created just for it. The lease then ends with the grant.
 """
@@ -77,7 +78,7 @@ class _Record(NamedTuple):
     name: str
     lease_id: str
     ttl_ms: int
-    """The default TTL for renewals if the grant owns its lease, otherwise 0."""
+    """The default TTL for renewals if the lease was created just for this grant, otherwise 0."""
     resource_id: int = 0
     token: int = 0
     request: int = 0
@@ -142,7 +143,7 @@ class DetachedGrant:
 
     @property
     def ttl(self) -> float | None:
-        """The TTL in seconds requested with the grant, or None if it does not own its lease."""
+        """The TTL in seconds if the lease was created just for this grant, otherwise None."""
         return self._record.ttl_ms / 1000 or None
 
     async def renew(self, ttl: float | None) -> None:
@@ -159,7 +160,7 @@ class DetachedGrant:
         state.learn(sent_at, *terms)
 
     async def release(self) -> None:
-        """End the grant. A queue item is put back without counting the attempt."""
+        """End the grant, and also its lease if that was created just for this grant."""
         if self.ttl is None:
             await self._finish(HeldMachine.release, self._record.token)
         else:
@@ -169,7 +170,10 @@ class DetachedGrant:
                 )
 
     def finished(self) -> None:
-        """Revoke the lease if the grant owns it. Call this after a command has ended the grant."""
+        """Revoke the lease in the background if it was created just for this grant.
+
+        Call this after a command has ended the grant.
+        """
         if self.ttl is not None:
             revoke_nowait(self._cluster, self.lease)
 
@@ -210,8 +214,8 @@ class DetachedTerm(DetachedGrant):
         return revision
 
     async def _confirm(self) -> None:
-        # This command serves only as a check, because a term has no TTL to extend. It fails if the
-        # leader has been asked to step down.
+        # This command serves only as a check, because an election's leadership has no TTL to
+        # extend. It fails if the leader has been asked to step down.
         await self._command(HeldMachine.folkmoot_add_ttl, self._record.token, 1)
 
 
@@ -228,7 +232,10 @@ class DetachedTask(DetachedGrant):
         await self._finish(QueueMachine.ack, self.token)
 
     def acknowledgement(self) -> Callable[[], Coroutine[Any, Any, None]]:
-        """Return the operation for `Transaction.do()`. Call `finished()` after the commit."""
+        """Return an operation for `Transaction.do()` that acknowledges the job.
+
+        Call `finished()` after the commit.
+        """
         return partial(self._resource.command, QueueMachine.ack, self.token, lease=self.lease)
 
     async def fail(self, *, delay: float | None, is_hopeless: bool, reason: str) -> None:
@@ -243,7 +250,10 @@ class DetachedTask(DetachedGrant):
 
 
 class DetachedRegistration(DetachedGrant):
-    """A service instance. It has no token: the name of its entry is unique to the lease."""
+    """A service instance that a lease has registered.
+
+    It needs no fencing token, because the name of its registry entry is unique to the lease.
+    """
 
     async def set_healthy(self, is_healthy: bool) -> None:
         """Set the instance's health."""
@@ -322,7 +332,10 @@ async def grant_by_id(cluster: Cluster, grant_id: str) -> DetachedGrant:
 
 
 async def lease_by_id(cluster: Cluster, lease_id: str) -> Lease:
-    """Return a `Lease` without checking that it exists, which costs `find_lease()` a log entry."""
+    """Return a `Lease` without checking that it exists.
+
+    This saves the log entry that `find_lease()` writes for that check.
+    """
     lease = Lease(cluster.client, lease_id)
     await require_leases(cluster.client, Deadline(cluster.client.default_timeout_s))
     return lease
@@ -331,7 +344,8 @@ async def lease_by_id(cluster: Cluster, lease_id: str) -> Lease:
 async def keep_renewing(cluster: Cluster, lease: Lease, ttl_s: float) -> None:
     """Keep renewing a lease while a request waits for a grant under it.
 
-    If the lease or client ends, this returns silently, because the waiting request gets the error.
+    Temporary errors are retried. After any other `FolkmootError`, this returns silently. If the
+    lease or client has ended, the waiting request gets that error itself.
     """
     retry = BackgroundRetry(cluster.client, f"lease {lease.number} cannot be renewed")
     with suppress(FolkmootError):
@@ -342,8 +356,9 @@ async def keep_renewing(cluster: Cluster, lease: Lease, ttl_s: float) -> None:
 
 
 def revoke_nowait(cluster: Cluster, lease: Lease) -> None:
-    """Revoke a lease in the background, after earlier commands. If that fails, the lease
-    expires.
+    """Revoke a lease in the background, after the commands that this client has already issued.
+
+    If the revocation fails, the lease still expires at the end of its TTL.
     """
     client = cluster.client
     scope = state_of(lease, client).scope()

@@ -145,10 +145,10 @@ class Happening:
     index: int
     """The log index."""
     what: str
-    """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "left",
-    "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new Raft
-    leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), "bulk deletion" (such as
-    `clear()`), or a custom machine's note.
+    """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "deadlock",
+    "left", "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new
+    Raft leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), "bulk deletion"
+    (such as `clear()`), or a custom machine's note.
     """
     text: str
     """A sentence that describes the event and its cause."""
@@ -219,7 +219,8 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
         _happening(fields, sessions, told["type"])
         for fields in told["happenings"]
         if fields[2] != "left" or fields[3] not in held
-        # A queue's `discard` can record both kinds of event. Show only one.
+        # Discarding all of a queue's dead letters records both a "discarded" event and a bulk
+        # deletion at one log index. Show only the "discarded" event.
         if fields[2] != BULK_DELETION or fields[1] not in discards
     ]
     found += _leaders(told["leaders"])

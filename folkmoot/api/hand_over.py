@@ -65,7 +65,10 @@ class HandOver:
         self._pause: Pause
 
     async def __aenter__(self) -> str:
-        """Stop the code under the grants, offer them, and return the offer."""
+        """Stop the code that holds grants, and reserve those grants for the next process.
+
+        Returns the offer, the string that the next process passes to `take_over()`.
+        """
         if any(client.enclosing_grants() for client in self._clients):
             raise UsageError("hand_over() waits for all lock blocks to end: call it outside them")
         self._check_not_leaving()
@@ -115,7 +118,10 @@ class HandOver:
             )
 
     def _stopped(self) -> list[Claim]:
-        """Return the stopped claims that stay reserved for the next process or for a lease."""
+        """Return the grants whose holders were told to stop, and that a hand-over preserves.
+
+        These are the grants that can pass to the next process, and those that belong to a lease.
+        """
         stopped = [one for one in self._pause.held if one.ending is not None]
         return [one for one in stopped if one.kind.outlives_its_client or one.scope is not None]
 
@@ -125,7 +131,9 @@ class HandOver:
         kept = [one for one in self._stopped() if one.client is client and one.state is State.KEPT]
         ids = sorted({one.resource.resource_id for one in kept if one.scope is None})
         digest = hashlib.sha256(secret).digest()
-        client.leave_all_but(set(ids))  # the offer closes the other resources on the servers
+        # The `offer` command closes the session's other resources on the servers, so tell their
+        # watchers, and refer to those resources by name from now on.
+        client.leave_all_but(set(ids))
         # Resend the reads in flight, which could otherwise be answered after the offer has closed
         # their resources.
         client.core.reads.repeat()
@@ -136,7 +144,11 @@ class HandOver:
         return f"{session_id}-{secret.hex()}"
 
     def _abort_before_offer(self) -> None:
-        """Continue without an offer, and release the grants whose holders were stopped."""
+        """Cancel the hand-over before anything was offered, and let the clients work again.
+
+        Grants whose holders were stopped are released. Calls whose waiting requests were withdrawn
+        for the hand-over raise `Unavailable`.
+        """
         for client in self._clients:
             client.leaving = None
         for claim in self._stopped():
@@ -155,7 +167,7 @@ class HandOver:
         await self._end("its locks could not be handed over, and were released")
 
     async def _end(self, why: str) -> None:
-        """Stop the clients. Only the sessions in the offer live on."""
+        """Stop the clients, and close their sessions except those offered to the next process."""
         for client in self._clients:
             if client not in self._offering:
                 await client.leave()

@@ -69,7 +69,7 @@ class Cron(_Clock):
 
     Clock changes follow Debian's cron. If the minute or hour starts with `*`, the job is due
     whenever the clock shows a matching time. Otherwise a repeated time is due only once, and a
-    skipped one in the first minute after the change.
+    skipped time is due in the first minute after the change.
 
     The cronsim library is used only to match *readings*: local clock times, expressed as if they
     were UTC. This class converts them to timestamps. If cronsim is given a time zone, it applies
@@ -111,7 +111,7 @@ class Cron(_Clock):
         return self._nearest(int(moment // 1), -1)
 
     def _nearest(self, start: int, direction: int) -> float:
-        """Return the first occurrence from `start` on, searching forward (1) or backward (-1)."""
+        """Return the nearest occurrence at or after `start` (`direction` 1), or up to it (-1)."""
         second, *fields = ["0", *self._expression.split()][-6:]
         is_fixed = not any(field.startswith("*") for field in fields[:2])
         offsets = self._offsets_near(start)
@@ -124,8 +124,9 @@ class Cron(_Clock):
             minutes = [self._first_reaching(reading)] if is_fixed else self._showing(reading)
             found = [(at + s - start) * direction for at in minutes for s in _seconds(second)]
             distances += [distance for distance in found if distance >= 0]
-            # Stop once a match lies entirely on the searched side of `start`. Until then, the next
-            # match may be nearer, because an hour repeats when the clocks go back.
+            # Stop once every timestamp of this local time lies in the search direction from
+            # `start`. Until then, the next matching local time may be nearer, because an hour
+            # repeats when the clocks go back.
             if found and min(found) >= 0:
                 break
         if not distances:
@@ -133,7 +134,10 @@ class Cron(_Clock):
         return float(start + min(distances) * direction)
 
     def _first_reaching(self, reading: int) -> int:
-        """Return the timestamp at which the local clock first shows or jumps past `reading`."""
+        """Return the timestamp at which the local clock first shows or jumps past `reading`.
+
+        `reading` is a local date and time, converted to seconds as if it were UTC.
+        """
         if moments := self._showing(reading):
             return min(moments)
         offsets = self._offsets_near(reading)
@@ -143,7 +147,8 @@ class Cron(_Clock):
     def _showing(self, reading: int) -> list[int]:
         """Return the timestamps at which the local clock shows `reading`.
 
-        There is normally one, but a clock change can skip a time or repeat it.
+        `reading` is a local date and time, converted to seconds as if it were UTC. It normally has
+        one timestamp, but a clock change can skip a time or repeat it.
         """
         offsets = self._offsets_near(reading)
         return [reading - offset for offset in offsets if self._offset(reading - offset) == offset]

@@ -110,7 +110,8 @@ def open(
         The cluster, not yet started.
 
     Raises:
-        UsageError: `url`, `machines` or `config` is invalid.
+        UsageError: `url`, `machines` or `config` is invalid, a required URL is missing, or a
+            `folkmoots://` URL has no certificate directory.
         ConfigError: An environment variable or `session_lifetime` is invalid, or the token is
             malformed or given without `tls`.
     """
@@ -144,7 +145,7 @@ def open(
         _check_explicit(url, config, uses_tls=uses_tls)
     else:
         _check_tls(url, config)
-    if url != MEMORY:  # tests substitute memory:// for any URL, and keep the other arguments
+    if url != MEMORY:  # no warnings if a test has substituted memory:// for the real URL
         _report_unused(url, directory, bool(tls or token), session_lifetime, count_downtime)
     if is_ambiguous(url):
         logger.warning(

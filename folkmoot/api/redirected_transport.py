@@ -8,7 +8,10 @@ from folkmoot.transport.tcp import TcpTransport
 
 
 class RedirectedTransport(TcpTransport):
-    """Fails the waiting calls once the server is gone, because a test's server never returns."""
+    """A TCP transport that raises `Unavailable` if it cannot connect.
+
+    A test's server never restarts, so the client's calls must fail instead of waiting for it.
+    """
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
         """Connect to the server, or raise Unavailable."""

@@ -2,7 +2,8 @@
 
 A path is made absolute in `open()`, but earlier releases did that at first use. A program that
 changes directory in between may therefore have its files under the new working directory. That
-location is used, with a warning, if only it has the files.
+location is used, with a warning, if it has the files and the location resolved in `open()` does
+not.
 """
 
 from __future__ import annotations

@@ -122,7 +122,8 @@ def choose_codec(
 ) -> StoredCodec:
     """Return the explicit codec, else the recorded one, else the one that the samples identify.
 
-    If there are no samples either, the codec is msgpack. Raises AmbiguousCodec if the samples fit
+    If there are no samples either, the codec is msgpack. If neither msgpack nor JSON decodes at
+    least half of the samples, it is bytes. Otherwise this raises AmbiguousCodec if the samples fit
     msgpack and JSON equally well; its message tells the user to pass `option`.
     """
     if explicit and explicit not in BUILT_IN_CODECS:

@@ -41,11 +41,12 @@ class Redirection:
     started: WeakSet[Any] = attrs.field(factory=WeakSet)
     """Every `Cluster` that has started, whether or not it was redirected."""
     stand_in: Callable[[Any], Awaitable[str | None]] | None = None
-    """With `folkmoot_isolate`, returns a test server for a `Cluster` while `address` is None."""
-    test_stores: set[str] = attrs.field(factory=set)
-    """The addresses and directories that already belong to tests, so isolation leaves them
-    alone.
+    """With `folkmoot_isolate`, the function that picks a test server while `address` is None.
+
+    It takes a `Cluster`, and returns an address, or None if the cluster may use its own URL.
     """
+    test_stores: set[str] = attrs.field(factory=set)
+    """The addresses and directories of test servers, which `folkmoot_isolate` does not replace."""
     received: dict[tuple[str, ...], str | None] = attrs.field(factory=dict)
     """The redirections that arrived with clusters pickled by an isolated test process.
 
@@ -54,7 +55,7 @@ class Redirection:
 
     @property
     def is_active(self) -> bool:
-        """Whether a test has taken over this process's clusters."""
+        """Whether clusters that start in this process are redirected to test servers."""
         return self.address is not None or self.stand_in is not None
 
     async def address_for(self, cluster: Any) -> str | None:

@@ -204,8 +204,8 @@ class Transaction:
             grant: A lock grant, leadership term or queue task.
         """
         for one in grant.values() if isinstance(grant, Mapping) else [grant]:
-            # Test the exact type: a plain tuple is a fence, but a named tuple only describes a
-            # grant.
+            # Test the exact type. A plain `(resource ID, token)` tuple is a valid fence, but a
+            # named tuple, such as the description of a holder, is not.
             kind: type = type(one)
             if not (kind is tuple or hasattr(one, "fence")):
                 raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
@@ -281,7 +281,10 @@ class Transaction:
     async def _attempt(
         self, comparisons: Comparisons, timeout: Duration | None
     ) -> tuple[list[Call[Any]], int | None]:
-        """Send the operations once. Return their commands and the position of a rejected one."""
+        """Send the operations once, and wait for the responses.
+
+        Returns their commands, and the position of the rejected one, or None if none was rejected.
+        """
         begun: _Begun = []
         try:
             with CommandCollector(self._client, _DeferredWaiter) as together, comparisons:
@@ -322,8 +325,8 @@ def _copy_argument(argument: Any) -> object:
         return [*map(_copy_argument, cast("Iterator[object]", argument))]
     try:
         return copy.deepcopy(argument)
-    # The value may have a field that cannot be copied, such as a thread lock, but that its codec
-    # does not encode.
+    # A value that cannot be copied may still be valid: its codec may skip the field that prevents
+    # the copy, such as a thread lock. Use such a value uncopied.
     except Exception:  # noqa: BLE001
         if isinstance(argument, Mapping):
             return {key: _copy_argument(value) for key, value in argument.items()}

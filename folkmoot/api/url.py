@@ -75,7 +75,8 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
         return None, None
     if with_scheme(url).startswith((SCHEME, SECURE_SCHEME, SHARED)):
         return addresses_of(url), None
-    path = os.path.splitdrive(url)[1]  # C:\data has a colon, where there are drives
+    # Remove any Windows drive, or the colon in C:\data would make the path look like an address.
+    path = os.path.splitdrive(url)[1]
     if _LIKE_AN_ADDRESS.match(path) or url != url.strip():
         text = f"{said}: {_instead(url)}"
         raise UsageError(text if "://" in url else f"{text}; a directory is Path({url!r})")
@@ -130,7 +131,10 @@ def configured_url(url: str | None, setting: str) -> str | None:
 
 
 def check_secure(url: object, tls_directory: str) -> None:
-    """Raise UsageError if a `folkmoots://` URL has no certificate directory, or has a password."""
+    """Raise UsageError if a `folkmoots://` URL has no certificate directory.
+
+    Such a URL is also rejected if it contains a user, password or query.
+    """
     if isinstance(url, str) and url.startswith(SECURE_SCHEME):
         _check_no_password(url)
     if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not tls_directory:

@@ -88,7 +88,7 @@ class _Alternative:
 
 
 def _check_distinct(ways: Sequence[_Alternative]) -> None:
-    """Raise UsageError if two alternatives claim one resource, since one would block the other."""
+    """Raise UsageError if two alternatives claim one resource, since one could block the other."""
     claimed = [way.proxy for way in ways if hasattr(way.proxy, "_words")]
     counts = Counter((type(proxy), proxy.name) for proxy in claimed)
     for proxy in claimed:
@@ -156,7 +156,8 @@ async def wait_any(
     while True:
         try:
             found = await _choose(client, ways, wait)
-        except WaitDropped:  # the chosen grant was taken back before it arrived
+        # The cluster took back the winning grant before this client received it, so wait again.
+        except WaitDropped:
             wait = left.seconds()
             continue
         if found is None:
@@ -189,7 +190,8 @@ async def _choose(
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
         client.open_choices.remove(choice)
-        # Session order applies this command after the withdrawals of the losing requests.
+        # Let the cluster forget which alternative has won. A session's commands are applied in
+        # order, so the losing requests are withdrawn before that, and cannot be granted.
         client.directory.undo(Directory.choice_over, choice)
     if race.error is not None:
         if race.first is not None:
@@ -203,7 +205,7 @@ async def _choose(
 
 
 async def _put_back(found: object) -> None:
-    """Put back a result that the caller will not receive, if it is a grant."""
+    """If a result that the caller will not receive is a grant, release it or requeue its job."""
     if isinstance(found, Grant):
         with suppress(GrantLost, NotHeld):
             await found.put_back()

@@ -67,7 +67,10 @@ class Runner(DiscoverRunner):
 
     @staticmethod
     def _isolate_folkmoot() -> None:
-        """Isolate the process. The Django integration calls this before the apps are loaded."""
+        """Redirect this process's clusters from real stores to in-memory test servers.
+
+        The Django integration calls this before the apps are loaded.
+        """
         if REDIRECTION.stand_in is None:
             for cluster in filter(location_of, REDIRECTION.started.copy()):
                 raise UsageError(

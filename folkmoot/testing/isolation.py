@@ -23,12 +23,15 @@ from folkmoot.testing.redirection import redirect_to_new_server
 from folkmoot.testing.stand_ins import STAND_INS, location_of
 
 STOP_S = 5.0
-"""How long a job or callback has to return, before and after a test."""
+"""Seconds to wait for a background job or callback that is stopped before or after a test."""
 
 
 @cache
 def isolate() -> BackgroundWork:
-    """Isolate this process, and return the record of its background work. Starts no thread."""
+    """Replace real stores with in-memory servers in this process, except `FOLKMOOT_TEST_URL`.
+
+    Returns the object that stops and restarts background work between tests. Starts no thread.
+    """
     if url := os.environ.get("FOLKMOOT_TEST_URL"):
         REDIRECTION.test_stores.update(location_of(open_cluster(url)))
     STAND_INS.install()
@@ -58,7 +61,10 @@ class BackgroundWork:
                 self.stop()
 
     def resume(self) -> None:
-        """Restart background work on the per-URL servers, for a test without its own server."""
+        """Restart the stopped background work, for a test without `folkmoot_app_cluster`.
+
+        The work runs on the in-memory servers that replace each URL for the whole process.
+        """
         self._restore()
         self._stopped.clear()
 

@@ -89,8 +89,9 @@ class MachineHarness:
         self.version = kind.type_version
         """The active machine version. Lower it to test how older entries are applied."""
         self.epoch = 0
-        self.unix_offset = 0
         """Increase this and `index` to simulate a restored cluster."""
+        self.unix_offset = 0
+        """Unix time minus log time, in ms."""
         self.overdue: set[int] = set()
         """The sessions for which `is_overdue()` returns true."""
         self.thorough = thorough
@@ -104,10 +105,13 @@ class MachineHarness:
         self.events: list[Event] = []
         self.ended: set[int] = set()
         self.choices: set[tuple[int, int]] = set()
-        """The `(session, choice)` pairs that already have a winner (core/protocol/choice.py)."""
+        """The `(session, choice number)` of each `wait_any` call that already has a winner."""
         self._is_trying = False
         self._has_effect = False
-        """Whether the current command has made a call after which it must not be rejected."""
+        """Whether the current command has published an event, or changed a deadline or retention.
+
+        After such a call to its context, a command must not be rejected.
+        """
         self._contexts = Contexts(self)
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:
@@ -332,7 +336,7 @@ class MachineHarness:
         self.deadlines.clear()
 
     def retain(self, count: int = 1) -> None:
-        """Record that the current log entry owns `count` items."""
+        """Keep the current log entry through compaction, until its `count` items are superseded."""
         self._has_effect = True
         self.log.retain(self.index, count)
 
@@ -352,7 +356,10 @@ class MachineHarness:
             self.log.supersede(index, ordinal)
 
     def lives(self, session: int, request: int = 0) -> bool:
-        """Return whether the session is live, and no alternative to the request has won."""
+        """Return whether the session is live, and the request can still be granted.
+
+        A request that belongs to a `wait_any` call cannot be granted once that call has a winner.
+        """
         choice = session, request >> NUMBER_BITS
         return session not in self.ended and choice not in self.choices
 
@@ -385,7 +392,7 @@ class MachineHarness:
         check_note(what, session, token, waited_ms, why)
 
     def worked(self, count: int) -> None:
-        """Check the argument. The harness has no batches."""
+        """Only validate `count`. Unlike a server, the harness has no work budget to charge."""
         check_work(count)
 
     def client_name(self, session: int) -> str:
@@ -427,7 +434,8 @@ _UPGRADES = 20
 _UPGRADE_STEPS = 10
 """The number of steps to run after each version upgrade.
 
-The machine is restored after every one, because the old version's items are soon superseded.
+The machine is restored after each of these steps. That tests whether it can restore the log entries
+retained by the old version, before later commands supersede them.
 """
 
 
@@ -656,7 +664,8 @@ class _History:
         """Compare the hooks and queries of both machines, and return the queries' results.
 
         This finds differences that commands may not reveal, such as a field missing from `snapshot`
-        or a stale cache.
+        or a stale cache. Nothing is compared if the harnesses run different classes, as with
+        `previous`.
         """
         both = self.both
         if both.restored.kind is not both.continued.kind:
@@ -707,9 +716,13 @@ def _fits(machine: Machine, name: str, args: list[Any]) -> bool:
 
 
 def _check_idle(harness: MachineHarness) -> None:
-    """Assert that an idle machine equals a new one, because servers remove idle machines."""
+    """Assert that an idle machine equals a new one, because servers remove idle machines.
+
+    A machine with a nonzero `stays_until` is not checked.
+    """
     machine = harness.machine
-    # A machine with `stays_until` may keep its last token, which the log index later overtakes.
+    # An idle machine with `stays_until` may still store its last fencing token. A server removes it
+    # only once the log index has reached that token, so losing the token is harmless.
     if machine.idle() and not hooks_of(machine).stays_until:
         state = machine.snapshot()
         assert pack(state) == pack(new_machine(harness.kind, harness.config).snapshot()), (

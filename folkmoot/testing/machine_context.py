@@ -14,7 +14,7 @@ IN_ENTRY = frozenset(name for name in dir(MachineContext) if name[0] != "_")
 IN_QUERY = frozenset(name for name in dir(ListingContext) if name[0] != "_")
 _READ_ONLY = IN_QUERY | {"accept", "epoch", "is_overdue", "folkmoot_attempt"}
 _IN_TRIAL = _READ_ONLY | {"version", "worked", "folkmoot_provisional"}
-"""What a command in a transaction can use before `accept()`."""
+"""The context members that a command can use in a transaction's dry run, before `accept()`."""
 
 
 class Contexts:

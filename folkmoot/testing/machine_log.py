@@ -59,7 +59,11 @@ class _RestoreContext:
 
 @attrs.define
 class MachineLog:
-    """One machine's encoded log entries, and the ordinals of each entry's live items."""
+    """One machine's encoded log entries, and which of their items compaction must keep.
+
+    An item is a part of the state that an entry created, and is numbered by an ordinal. It is live
+    from `retain` until `supersede`.
+    """
 
     kind: type[Machine]
     entries: dict[int, bytes] = attrs.field(factory=dict)
@@ -80,7 +84,7 @@ class MachineLog:
         self.owner = None
 
     def retain(self, index: int, count: int) -> None:
-        """Record that the running command's entry owns `count` live items."""
+        """Keep the running command's entry until each of its `count` items is superseded."""
         assert self.owner == index, "retain() is called once in a command of an ENTRIES machine"
         assert count > 0, f"retain({count})"
         check_item_count(count, ITEMS_MAX)
@@ -105,7 +109,7 @@ class MachineLog:
             del self.live[index]
 
     def items(self) -> list[Item]:
-        """Return all live items, in log order."""
+        """Return `(index, ordinal)` for each item that is retained and not superseded, in order."""
         return [(index, ordinal) for index in sorted(self.live) for ordinal in self.ordinals(index)]
 
     def ordinals(self, index: int) -> list[int]:
@@ -149,6 +153,7 @@ class MachineLog:
         """Yield live items that make no difference to the restored machine.
 
         The machine has probably forgotten to supersede them, so they would stay in the log forever.
+        Only the first TRIED_MAX live items are examined.
         """
         for index, ordinal in islice(self.items(), TRIED_MAX):
             with_it = self._state(config, remainder, (index, ordinal + 1))

@@ -56,7 +56,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the `folkmoot` marker, and isolate the process if that is configured."""
+    """Register the `folkmoot` marker, and apply the `folkmoot_isolate` setting."""
     # If a conftest file loaded this plugin, `pytest_load_initial_conftests` did not run.
     _isolate(config)
     config.addinivalue_line(
@@ -73,7 +73,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     FOLKMOOT_TEST_URL replaces it, if set. This runs before conftest files import the application.
     """
     early_config.stash[_URL_OF_SHELL] = os.environ.pop("FOLKMOOT_URL", "")
-    # The variable is unset on purpose. The first filter covers conftest files, the second tests.
+    # FOLKMOOT_URL is unset on purpose, so silence the warning that `open()` gives about it. The
+    # first filter covers conftest files, the second tests.
     warnings.filterwarnings("ignore", _NO_URL_WARNING, RuntimeWarning)
     early_config.addinivalue_line("filterwarnings", f"ignore:{_NO_URL_WARNING}:RuntimeWarning")
     if os.environ.get("FOLKMOOT_TEST_URL"):
@@ -99,7 +100,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def _machines(item: pytest.Item) -> Any:
-    """Return the machines that the nearest marker names."""
+    """Return `machines` from the test's nearest `folkmoot` marker that sets it, or `()`."""
     marks = item.iter_markers("folkmoot")
     return next((mark.kwargs["machines"] for mark in marks if "machines" in mark.kwargs), ())
 
@@ -115,8 +116,8 @@ def folkmoot_app_cluster(request: pytest.FixtureRequest, _folkmoot_redirect: Non
     """A new in-memory cluster that the application also uses, whatever URL it opens.
 
     A sync cluster that was opened at import time gets a new session for each test, and its proxies
-    and cached views follow. With `folkmoot_isolate`, campaigns, callbacks and `only_one()`
-    schedulers from that time restart on each test's server.
+    and cached views use that session. With `folkmoot_isolate`, campaigns, callbacks and
+    `only_one()` schedulers that were started at import time restart on each test's server.
 
     An async cluster that is already running, as under a module-scoped `TestClient`, keeps its own
     servers, and the fixture warns. The cluster object may be a module global, but create its
@@ -124,11 +125,12 @@ def folkmoot_app_cluster(request: pytest.FixtureRequest, _folkmoot_redirect: Non
 
     With `folkmoot_isolate`, imports and tests without this fixture share one in-memory server for
     each URL. Their data, watches, leases and grants stay there. The other fixtures and
-    `FOLKMOOT_TEST_URL` work as usual. Without that setting, they use the application's own URL, and
-    background work stays there too.
+    `FOLKMOOT_TEST_URL` work as usual. Without `folkmoot_isolate`, imports, tests without this
+    fixture and their background work use the application's own URL.
 
     Name custom state machines in the marker: `@pytest.mark.folkmoot(machines=[MyMachine])`. A test
-    cannot combine this fixture with the other three.
+    cannot combine this fixture with `folkmoot_cluster`, `folkmoot_servers` or
+    `folkmoot_simulation`.
     """
     yield from _open_for(request)
 
@@ -176,8 +178,8 @@ def folkmoot_servers(
 ) -> Iterator[Servers]:
     """Three empty servers, each in a separate process. `FOLKMOOT_URL` is set to their URL.
 
-    They run for the whole session. After each test, its resources are deleted and killed servers
-    are restarted.
+    They run for the whole pytest session. After each test, all resources are deleted and killed
+    servers are restarted.
     """
     from folkmoot.sync.cluster import embedded_clusters
 
@@ -222,7 +224,7 @@ def _is_async(item: Any) -> bool:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Wrap an async test so that it runs in a simulation, or with its cluster started.
 
-    Under isolation, also resume background work for a test without `folkmoot_app_cluster`.
+    With `folkmoot_isolate`, also resume background work for a test without `folkmoot_app_cluster`.
     """
     if not isinstance(item, pytest.Function):
         return

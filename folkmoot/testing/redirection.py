@@ -31,7 +31,7 @@ from folkmoot.system.processes import at_fork
 from folkmoot.transport.tcp import TcpTransport, _TcpListener
 
 _TRANSPORTS: WeakSet[TcpTransport] = WeakSet()
-"""The transports of this process's servers."""
+"""The transports of this process's test servers, whose ports a forked child must release."""
 
 
 @contextmanager
@@ -96,7 +96,10 @@ async def open_port(node: Node) -> str:
 
 
 def _drop_inherited_ports() -> None:
-    """In a forked child, release the ports, so that they refuse clients once their servers stop."""
+    """In a forked child, release the listening sockets of the parent's test servers.
+
+    Otherwise a port would still accept connections after its server had stopped.
+    """
     while _TRANSPORTS:
         for listener in _TRANSPORTS.pop()._listeners:
             if isinstance(listener, _TcpListener) and (descriptor := listener._raw.fileno()) >= 0:
@@ -111,7 +114,10 @@ at_fork(after_in_child=_drop_inherited_ports)
 
 @contextmanager
 def _temporary_sync_sessions() -> Iterator[None]:
-    """Give each sync cluster a new session. Proxies follow it as they do after a fork."""
+    """Give each open sync cluster a new session for the block, then restore its original one.
+
+    Existing proxies switch to the new session, as they do after a fork.
+    """
     original = {cluster: cluster._session for cluster in _CLUSTERS.copy()}
     held_before = _HELD.copy()
     thread.run(sharing.retire_all)
@@ -126,7 +132,9 @@ def _temporary_sync_sessions() -> Iterator[None]:
             cluster.close()
             if cluster in original:
                 cluster._session = original[cluster]
-            else:  # the test may have imported the application, which later tests also use
+            # Keep a cluster that was opened during the test usable. It may be a global of a module
+            # that the test imported, which later tests also use.
+            else:
                 cluster._adopt(cluster._session.cluster.again())
         # Reset the mutexes that the test left locked. Closing the cluster ends their grants, but
         # does not release their in-process locks.

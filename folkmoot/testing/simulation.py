@@ -62,7 +62,10 @@ STEPS = (3, 3, 10)
 One bound is chosen at random for each pause, to suit both short and long critical sections.
 """
 CHANCE_S = 5.0
-"""How long `disturb` waits for a process to reach the chosen step before pausing it anyway."""
+"""How long `disturb` waits for a process to run a random number of task steps, in seconds.
+
+The process is paused after those steps, or after this time if it has not run that many.
+"""
 CALM_S = (0.05, 1.0)
 """The range of the quiet time that `disturb` leaves between two faults."""
 OF_FAULTS = (
@@ -159,7 +162,7 @@ class Process(Generic[T]):
         return bool(done)
 
     def end(self) -> None:
-        """Cancel the process's remaining tasks."""
+        """Cancel the process's main task, and resume the process so that its cleanup can run."""
         self.task.cancel()
         self.host.let_end()
 
@@ -524,7 +527,11 @@ class Simulation:
             await asyncio.sleep(seconds)
 
     async def _pause_at_random_step(self, victim: Process[Any], seconds: float) -> None:
-        """Pause a process after a random number of steps, usually counted inside grant blocks."""
+        """Pause a process after a random number of task steps, or after CHANCE_S at the latest.
+
+        Four times in five, steps count only while the process runs a block under a grant, such as a
+        lock, so that the pause falls inside a critical section.
+        """
         chance, is_stopped = self._rng, False
         clients = victim.clients if chance.random() < 0.8 else []
 
@@ -601,7 +608,7 @@ class Simulation:
         raise UsageError(f"there is no process {process!r}: {names}")
 
     def _host(self, name: str) -> str:
-        """Return the network host of a process or server. A server's changes with each restart."""
+        """Return the network host name of a process or server. A restarted server has a new one."""
         for node_id, (server, _) in self._nodes.items():
             if name == f"node-{node_id}":
                 return server.name

@@ -63,14 +63,16 @@ class _StandIns:
         self._numbers = count()
         self._in_memory = WeakKeyDictionary[ClusterBase, Store]()
         self._inherited: set[Store] = set()
-        """The in-memory stores that this process inherited in a fork, and that its parent
-        serves.
-        """
+        """The keys of the in-memory stores inherited in a fork. The parent serves them."""
         self._embedded = WeakValueDictionary[Store, Cluster]()
         """The in-memory clusters that run their own embedded server in this process, by store."""
 
     def install(self) -> None:
-        """Isolate this process, its pickles and its workers. Idempotent."""
+        """Redirect this process's clusters from real stores to in-memory servers. Idempotent.
+
+        The redirection also applies to clusters that it pickles, and to its forked children and
+        `multiprocessing` workers.
+        """
         if REDIRECTION.stand_in is None:
             self._link = ForkLink(self._answer_child)
             at_fork(before=self._name_stores, after_in_child=self._forked)
@@ -129,7 +131,11 @@ class _StandIns:
         return thread.run(partial(self._start_for, cluster))
 
     def running_for(self, cluster: Cluster) -> str | None:
-        """Return the test's server, or else the cluster's stand-in if that has started."""
+        """Return the address of the running test server that replaces a cluster's own, or None.
+
+        That is the current test's server if there is one, and otherwise the in-memory server for
+        the cluster's URL.
+        """
         return REDIRECTION.address or self.addresses.get(self._store_of(cluster))
 
     async def address_for(self, cluster: Cluster) -> str | None:
@@ -188,7 +194,10 @@ STAND_INS = _StandIns()
 
 
 def _django_cluster() -> ClusterBase | None:
-    """Return the Django integration's cluster for isolation's URL, if the integration is loaded."""
+    """Return the Django integration's cluster for `memory://`, the URL that isolated tests use.
+
+    Returns None if the integration is not loaded, or inside a simulation.
+    """
     opener = getattr(sys.modules.get("folkmoot.integrations.django"), "_open", None)
     return None if opener is None or SURROUNDINGS.get() is not None else opener("memory://")
 

@@ -2,7 +2,7 @@
 
 While callbacks are ready, the clock advances only by a tiny step per iteration. When every task is
 waiting, it jumps to the next timer. Code in threads (`asyncio.to_thread`, `anyio.to_thread`) is
-awaited in real time.
+awaited in real time, but holds back the next timer for at most `_PATIENCE_S`.
 
 A `Host` represents one simulated process. Pausing it freezes all tasks that were started in it, and
 their descendants, as SIGSTOP would. When it resumes, its postponed callbacks run and see the later
@@ -39,9 +39,7 @@ _COLLECT_S = 10.0
 _ITERATION_S = 1e-5
 """The virtual time that one loop iteration takes, so that a busy-polling task sees time pass."""
 _PATIENCE_S = 0.5
-"""How long, in real time, busy threads can keep the virtual clock from jumping to the next
-timer.
-"""
+"""How long, in real time, busy threads can keep the virtual clock from jumping to a timer."""
 _THREAD_POLL_S = 0.001
 """The polling interval, in real time, while the loop waits for threads."""
 ENDS_WITHIN_S = 60.0
@@ -93,7 +91,7 @@ class _Interruption:
 
     1. The main task is cancelled, between two callbacks.
     2. If the run continues, the signal is sent again and raises immediately, which interrupts a
-    callback that never returns.
+       callback that never returns.
     3. On the third signal, the event loop is abandoned with all its tasks.
     """
 
@@ -140,7 +138,8 @@ class _Interruption:
         if self.count > 1:
             self.check()
         if self.task is not None:
-            # An empty context belongs to no host, so a pause cannot postpone the cancellation.
+            # An empty context belongs to no simulated process, so pausing a process cannot postpone
+            # the cancellation.
             self._loop.call_soon_threadsafe(self.task.cancel, context=Context())
 
     def _stop_repeating(self) -> None:
@@ -278,7 +277,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def call_soon(
         self, callback: Callable[[*Args], object], *args: *Args, context: Context | None = None
     ) -> asyncio.Handle:
-        """Schedule a callback as asyncio does, but postpone it while its host is paused."""
+        """Schedule a callback, which is postponed while its simulated process is paused."""
         if context is None:
             context = copy_context()
         host = context.get(_HOST)
@@ -295,7 +294,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         *args: *Args,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Schedule a timer as asyncio does, but postpone it while its host is paused."""
+        """Schedule a timer, which is postponed while its simulated process is paused."""
         if context is None:
             context = copy_context()
         host = context.get(_HOST)
@@ -339,7 +338,8 @@ class _Selector(selectors.DefaultSelector):
             raise RuntimeError(f"tasks go on though they were cancelled {ENDS_WITHIN_S:g} s ago")
         found = super().select(0)
         if found:
-            self._waiting_since_s = None  # a thread has woken the loop
+            # A thread or socket has woken the loop, so restart the time limit for busy threads.
+            self._waiting_since_s = None
         if found or (timeout is not None and timeout <= 0):
             self._loop.jump(_ITERATION_S)
             return found

@@ -16,5 +16,5 @@ Read the modules in this order:
 * `job_loop.py`, which runs one job after another, and `worker_pool.py`, which supervises several
   loops. `separation.py` isolates a job that may be crashing its process.
 
-Within `primitives`, it may import `maps`, `base`, `watching` and `values`.
+Within `primitives`, this package may import `maps`, `base`, `grants`, `watching` and `values`.
 """

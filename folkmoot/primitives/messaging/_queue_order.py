@@ -25,13 +25,14 @@ class Item:
 
     id: int
     entry: int
-    """The index of the log entry that owns the item's value, which compaction must retain."""
+    """The index of the log entry that contains the item's value. Compaction must retain it."""
     value: bytes
     priority: int
     key: str
     order: int
-    """The sort position within a priority or key: the item's ID, or the index of its last
-    `retry`.
+    """The sort position among items with the same priority or key.
+
+    It is the item's ID, or the log index of the last `retry` that revived it as a dead letter.
     """
     tries: int = 0
     """The number of deliveries that count as attempts."""
@@ -44,8 +45,9 @@ class Item:
     younger: Item | None = None
     """`older` and `younger` link the items that have the same key."""
     due: int = 0
-    """The log time of the item's `put`, or of the entry in `returned`, plus that command's
-    delay.
+    """The log time, in ms, from which the item may be delivered.
+
+    It is the time of the item's `put`, or of its last failure or `retry`, plus any delay.
     """
     tries_at_return: int = 0
     """The value of `tries` at the last put, failure or retry. Only queries use this field."""
@@ -57,6 +59,8 @@ class Item:
 
 class QueueOrder:
     """Tracks which items are ready for delivery, and in which order.
+
+    An item is free if it is not delayed, running or dead-lettered.
 
     - `_ready` holds the rank of each free item that has no key or is the oldest with its key.
     - `_oldest` and `_youngest` hold the two ends of each key's linked list of items.
@@ -83,12 +87,12 @@ class QueueOrder:
         self._behind = sharded(self._behind)
 
     def free_since(self) -> int | None:
-        """Return the earliest due time of a free item."""
+        """Return the earliest due time of the items that await delivery, or None if none does."""
         first = self._by_age.first()
         return None if first is None else first[0]
 
     def longest_free(self) -> int | None:
-        """Return the ID of the free item with the earliest due time."""
+        """Return the ID of the item awaiting delivery that has been due longest, or None."""
         first = self._by_age.first()
         return None if first is None else first[1]
 
@@ -121,7 +125,10 @@ class QueueOrder:
             self.ready_count += 1
 
     def take(self, item: Item) -> None:
-        """Undo `free`. The item still blocks later items with its key until `leave` is called."""
+        """Mark an item as no longer awaiting delivery.
+
+        The item still blocks later items with its key until `leave` is called.
+        """
         if self._is_first(item):
             self._ready.remove(item.rank())
             self.ready_count -= 1
@@ -153,10 +160,10 @@ class QueueOrder:
             older.younger = item
 
     def leave(self, item: Item) -> None:
-        """Unlink an item, which must not be free, from the list for its key.
+        """Unlink an item, which must not be awaiting delivery, from the list for its key.
 
-        If the item was the oldest in the list and its successor is free, the successor becomes
-        ready.
+        If the item was the oldest in the list and its successor awaits delivery, the successor
+        becomes ready.
         """
         key, older, younger = item.key, item.older, item.younger
         if not key:

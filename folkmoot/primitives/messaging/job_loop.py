@@ -1,7 +1,8 @@
 """The loop that takes and runs jobs for `Queue.run()`, `Queue.worker()` and `folkmoot queue work`.
 
 If another job will follow, an acknowledgement is not awaited before the next `take` is issued. Both
-leave in one frame, and session order applies the acknowledgement first.
+commands are sent in one frame. A session's commands are applied in order, so the acknowledgement
+takes effect first.
 """
 
 # ruff: noqa: SLF001 - the loop is a part of `Queue` and `Task`
@@ -32,7 +33,7 @@ from folkmoot.primitives.messaging.worker_pool import Function, Pool, Slot
 V = TypeVar("V")
 
 RETRIED = (LimitExceeded, TaskLost)
-"""The queue's own errors after which a loop takes the next job."""
+"""Errors that `Queue.run()` retries, in addition to the usual temporary ones."""
 
 
 class JobSource(Protocol[V]):
@@ -99,7 +100,10 @@ class JobLoop(Generic[V]):
                 await self.rest()
 
     async def rest(self) -> None:
-        """Wait for an acknowledgement in flight, and stop holding up the process's other loops."""
+        """Wait for any acknowledgement in flight, and mark this loop as having no job.
+
+        Another loop of the process may be waiting for that, in order to run a job alone.
+        """
         try:
             await self.confirm()
         finally:
@@ -116,7 +120,10 @@ class JobLoop(Generic[V]):
         return await queue._task_of(claim, left)
 
     async def confirm(self) -> None:
-        """Wait, shielded, for an acknowledgement in flight. Raises TaskLost if it was refused."""
+        """Wait for the previous job's acknowledgement, if it is in flight, even when cancelled.
+
+        Raises TaskLost if the acknowledgement was rejected.
+        """
         claim, self._acknowledged = self._acknowledged, None
         if claim is not None:
             await claim._settle()
@@ -175,7 +182,12 @@ class RunLoop(JobLoop[V]):
         await call_with(self._function, task)
 
     async def recover(self, task: Task[V] | None, error: Exception) -> None:
-        """Log or raise a job's error, and back off after one that may affect the next job."""
+        """Handle an error from a job, or from waiting for a job if `task` is None.
+
+        An error of the job's function is logged, or raised if `ends_on_error` is set or the
+        function is of the wrong kind. The loop backs off after a temporary Folkmoot error, which
+        may affect the next job too. A permanent error of the wait is raised.
+        """
         if task is not None and not task.is_over_by(error):
             if self._ends_on_error or isinstance(error, WrongFunction):
                 raise error
@@ -192,7 +204,8 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
     def __init__(self, pool: Pool, function: Function) -> None:
         Slot.__init__(self, pool, function)
         JobLoop.__init__(self, pool.proxy, pool.retry)
-        # With a `ttl`, the pool stops or abandons a slow job, so the seat needs no time limit.
+        # `patience_s` limits how long this loop's job can delay the other loops while a job must
+        # run alone. With a `ttl`, the pool stops or abandons a slow job, so no limit is needed.
         if pool.limits.ttl_s < math.inf:
             self.seat.patience_s = math.inf
 
@@ -214,7 +227,11 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
         return None
 
     async def recover(self, task: Task[Any] | None, error: Exception) -> None:
-        """Log a job's error, or back off after an error of the wait."""
+        """Log a job's error, or back off if waiting for a job failed (`task` is None).
+
+        The error is raised instead if the worker's function is of the wrong kind, or if the wait
+        failed permanently.
+        """
         if is_wrong_function(error):
             raise error
         if task is None:

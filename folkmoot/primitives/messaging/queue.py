@@ -79,7 +79,7 @@ class QueueItem(Generic[V]):
     id: int
     value: V
     attempts: int
-    """Number of deliveries so far."""
+    """Number of attempts used so far. A delivery that was put back does not count."""
     reason: str
     """For a dead-lettered job, the reason for its last failure."""
     delay: float = attrs.field(default=0.0, kw_only=True, eq=False)
@@ -122,11 +122,11 @@ class QueueDescription:
     waiting: int
     """Number of consumers waiting for a job."""
     delivered_to: tuple[QueueWorker, ...]
-    """The first jobs in progress, as tuples with the fields `session`, `client` and `item`."""
+    """Up to 1,000 jobs in progress, oldest delivery first, as `(session, client, item)` tuples."""
     size_max: int
     """The current size limit. See `Queue.configure()`."""
     attempts_max: int
-    """The current limit on deliveries per job."""
+    """The current limit on deliveries per job, or 0 for no limit."""
 
 
 @instead(
@@ -244,8 +244,10 @@ class Queue(QueueOperator[V], Generic[V]):
     ) -> Guarded[Task[V]]:
         """Process the next job in an `async with` block.
 
-        The job is acknowledged if the block succeeds. If the block raises, the job fails as with
-        `Task.fail()`. If the session is lost, the block is cancelled.
+        The job is acknowledged if the block succeeds. If the block raises an `Exception`, the job
+        fails as with `Task.fail()`. If your program cancels or interrupts the block, the job is put
+        back without using an attempt. If the session is lost, the block is cancelled, and that
+        normally uses an attempt.
 
         Args:
             timeout: Seconds to wait for a job. `None` means no limit.
@@ -270,8 +272,8 @@ class Queue(QueueOperator[V], Generic[V]):
         """Process jobs one at a time, forever. Prefer `worker()`, which can be closed.
 
         Each job is handled as in `take()`. The loop resumes after session expiry, an outage or a
-        full disk. An undecodable job is passed to the function, and becomes a dead letter unless
-        the function calls `task.release()`.
+        full disk. An undecodable job is passed to the function, and becomes a dead letter if the
+        function returns without acknowledging, failing or putting it back.
 
         Args:
             function: Called with each `Task`. An exception fails the job.
@@ -295,12 +297,12 @@ class Queue(QueueOperator[V], Generic[V]):
         reaching the function.
 
         After `ttl` or `grace`, the function is told to stop, as under any lost grant. The job is
-        given away when the function ends, or after 10 seconds. A function that still runs then is
-        fenced off, and may overlap the next attempt. Up to 32 such calls do not count against
-        `concurrency`. Further ones do, until they return.
+        failed or put back when the function ends, or after 10 seconds. A function that still runs
+        then may overlap the next attempt, but its writes with `fence=task` are rejected. Up to 32
+        such calls do not count against `concurrency`. Further ones do, until they return.
 
-        A job that was lost with its worker twice in a row, or just before its last attempt, runs
-        alone in its process. If it crashes the process again, no other job loses an attempt.
+        A job that was lost with its worker 2 to 10 times in a row, or just before its last attempt,
+        runs alone in its process. If it crashes the process again, no other job loses an attempt.
 
         Args:
             function: Called with each `Task`.
@@ -325,7 +327,7 @@ class Queue(QueueOperator[V], Generic[V]):
         """Take the next job without guarding a block.
 
         Prefer `take()`. This job stays in progress until you call `release()`, `fail()` or
-        `put_back()`, or the session ends.
+        `put_back()`, or the session or lease that holds it ends.
 
         Args:
             timeout: Seconds to wait for a job. `None` means no limit.
@@ -385,7 +387,9 @@ class Queue(QueueOperator[V], Generic[V]):
         return await self._got(task)
 
     async def _got(self, task: Task[V]) -> V:
-        """Acknowledge a job for `get()` and return its value, or put it back if exiting.
+        """Acknowledge a job for `get()`, and return its value.
+
+        If the program is exiting, this puts the job back and raises ClosedError instead.
 
         The acknowledgement is not awaited. A caller that was cancelled during that wait would never
         receive the value, although the job had been removed from the queue.
@@ -393,8 +397,9 @@ class Queue(QueueOperator[V], Generic[V]):
         if self._client.is_ending:
             await task.put_back()
             raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
-        # A session hand-over cannot begin between this check and the release, and `held` is false
-        # as soon as one has begun.
+        # `Cluster.hand_over()` requeues held jobs, so the value must not be returned during one.
+        # `held` is false once a hand-over has begun, and none can begin before the release below,
+        # because nothing is awaited in between.
         if task.held:
             claim_of(task).release_nowait()
         else:

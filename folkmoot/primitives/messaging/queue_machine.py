@@ -8,9 +8,10 @@ progress, the waiting `take` requests and the settings. `QueueMachine` lists the
 
 A job is delivered to one session at a time, under a fencing token, and removed when it is
 acknowledged. It is delivered again after a failure or the end of that session, and becomes a dead
-letter after `attempts` deliveries. A delivery does not count if its session was already overdue and
-then ends, because workers that die together would each get the job in turn. Of the jobs with one
-key, only the oldest can be delivered.
+letter after `attempts` deliveries. A delivery to a waiter does not count if the waiter's client may
+already have been dead (`Context.is_overdue`), and its session then ends. Otherwise, workers that
+die together would each get the job in turn, and use up its attempts. Of the jobs with one key, only
+the oldest can be delivered.
 
     commands   put(value, priority, delay_ms, key) -> id
                take(request, waits) -> delivery, whose token is 0 if no job was delivered
@@ -24,6 +25,9 @@ key, only the oldest can be delivered.
                folkmoot_losses(id) -> `Losses`
     events     grant [request, token, delivery], to a waiter that receives a job
                an ejection, when a job is revoked or a claim is dropped (`base/grant_queue.py`)
+
+The commands and queries for settings, such as `folkmoot_configure`, are described in
+`base/settings_machine.py`.
 
 A delivery is `[token, id, attempt, value]`. An event has nil for the value if the value is large or
 the session holds many jobs, because too large a backlog of events would end the session. The client
@@ -138,7 +142,11 @@ class QueueState(TypedDict):
 
 
 class Losses(TypedDict):
-    """What a worker needs to decide whether to run a job alone (`separation.py`)."""
+    """A job's record of lost workers.
+
+    A worker uses it to decide whether the job may be crashing processes, and must therefore run
+    with no other job beside it (`separation.py`).
+    """
 
     count: int
     """The attempts that ended with their worker's session, since the last ordinary failure."""
@@ -186,8 +194,12 @@ class QueueMachine(ConfigurableMachine):
 
     type_name = "queue"
     type_version = 3
-    """From version 2, `limit` keeps an idle queue even if it sets the initial values. Version 3
-    adds `dead_letters`, and stores the start of each delivery and the count of dropped letters."""
+    """The version of the machine's replicated behaviour.
+
+    From version 2, an unused queue is not removed once `limit` has set a value, even the initial
+    one. Version 3 adds the `dead_letters` setting, and stores the start time of each delivery and
+    the number of dead letters that were deleted to stay within that setting.
+    """
     can_be_tried = True
     retention = Retention.ENTRIES
     is_proven = True
@@ -221,7 +233,11 @@ class QueueMachine(ConfigurableMachine):
         self._due: SortedKeys[tuple[int, int]] = SortedKeys()
         """The due time and ID of each delayed item."""
         self._tried: dict[int, int] = {}
-        """Attempt counts by job ID, for jobs delivered since they were last put or requeued."""
+        """Attempt counts by job ID, for jobs delivered since their last put, `retry` or failure.
+
+        A failure that dead-letters a job keeps its count here. The other jobs' counts are stored in
+        their retained log entries.
+        """
         self._dead: dict[int, str] = {}
         """The failure reason of each dead letter, by job ID, oldest dead letter first."""
         self._dropped = 0
@@ -231,11 +247,11 @@ class QueueMachine(ConfigurableMachine):
         This count is not replicated, so only queries may use it.
         """
         self._started: dict[int, int] = {}
-        """The log time of each delivery since version 3, by token."""
+        """The log time at which each running delivery began, by token. Recorded from version 3."""
         self._delivered: dict[int, tuple[int, int, int]] = {}
         self._takers: dict[int, dict[int, int]] = {}
         self._unheard: set[int] = set()
-        """Tokens of deliveries to sessions whose keep-alive was overdue.
+        """Tokens of deliveries to waiters that may already have been dead (`Context.is_overdue`).
 
         If such a session ends, its delivery does not count as an attempt.
         """
@@ -275,7 +291,9 @@ class QueueMachine(ConfigurableMachine):
     def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
         """Deliver the next ready job, or return NOTHING if there is none.
 
-        In that case, if `waits` is true, the request is queued and later gets a "grant" event.
+        In that case, if `waits` is true, the request is queued and later gets a "grant" event. If a
+        lease repeats a request that already has a job, it gets the same delivery again. A request
+        of a `wait_any` call that already has a winner gets NOTHING, and is not queued.
         """
         if context.folkmoot_attempt is not None and (
             repeated := self._repeat(context, request, waits=waits)
@@ -358,7 +376,10 @@ class QueueMachine(ConfigurableMachine):
         return True
 
     def token_of(self, job: int, expected: int = 0) -> int:
-        """Return the token under which a job runs, or 0 if it has none or an unexpected one."""
+        """Return a running job's fencing token.
+
+        Returns 0 if the job is not running, or if `expected` is neither 0 nor that token.
+        """
         token = next((token for token, found in self._delivered.items() if found[2] == job), 0)
         return token if expected in (0, token) else 0
 
@@ -369,7 +390,8 @@ class QueueMachine(ConfigurableMachine):
         """Cancel a `take` request, and return whether anything changed.
 
         A waiting request is removed. If the request has received a job, the job is put back without
-        using an attempt, unless this command cancels just one call made for a lease.
+        using an attempt. The exception is a withdrawal by one of several calls that can share a
+        lease's request: the lease keeps the job, because another call may be using it.
         """
         session = context.session
         if (session, request) in self._waits.all:
@@ -452,7 +474,10 @@ class QueueMachine(ConfigurableMachine):
         return super().folkmoot_configure(context, changes)
 
     def figures(self, now_ms: int) -> QueueFigures:
-        """Return the counts, and the ages at a log time, without going through the jobs."""
+        """Return the job counts, and the ages of the oldest ready and running jobs at `now_ms`.
+
+        This does not iterate over the jobs.
+        """
         ready = len(self._items) - len(self._dead) - len(self._delivered) - self._delayed
         return {
             "ready": ready,
@@ -474,7 +499,10 @@ class QueueMachine(ConfigurableMachine):
 
     @query
     def status(self, context: QueryContext) -> tuple[QueueFigures, list[BlockerRow]]:
-        """Return the figures, and the running or delayed jobs that block the most others."""
+        """Return the result of `figures`, and the jobs that block the most others with their key.
+
+        The candidates are the running jobs, and the first DELIVERED_MAX delayed jobs to fall due.
+        """
         tokens = {job: token for token, (_, _, job) in self._delivered.items()}
         delayed = (job for _, job in islice(self._due.walk((0, 0)), DELIVERED_MAX))
         candidates = (self._items[job] for job in chain(tokens, delayed))
@@ -555,7 +583,10 @@ class QueueMachine(ConfigurableMachine):
     def delayed(
         self, context: QueryContext, due: int, after: int, limit: int
     ) -> tuple[int, list[tuple[int, Told]]]:
-        """Return the log time, and a page of (due time, item) that follows `(due, after)`."""
+        """Return the log time, and a page of delayed jobs as `(due time, job)`, soonest first.
+
+        `due` and `after` are the due time and ID of the last job on the previous page.
+        """
         ids = (item for _, item in self._due.walk((due, after + 1)))
         page = self._told(ids, min(limit, NEXT_MAX))
         return context.time, [(self._items[one[0]].due, one) for one in page]
@@ -613,7 +644,8 @@ class QueueMachine(ConfigurableMachine):
     def session_ended(self, context: Context, session: int) -> None:
         """Cancel the session's waits, and requeue its jobs or dead-letter those out of attempts.
 
-        A delivery that was made when the session was already overdue does not use an attempt.
+        A delivery does not use an attempt if it went to a waiter whose client may already have been
+        dead (`Context.is_overdue`).
         """
         requests = self._waits.of_session(session)
         for request in requests:
@@ -632,7 +664,10 @@ class QueueMachine(ConfigurableMachine):
         self._serve(context)
 
     def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
-        """End an absent worker's wait, or take back the item that it never received."""
+        """End the request of a worker that the cluster considers paused or dead.
+
+        If the request was granted a job, the job is put back without using an attempt.
+        """
         token = self._takers.get(session, {}).get(request, 0)
         tell_of_ejection(context, session, request, token, ABSENT)
         if token:
@@ -646,7 +681,11 @@ class QueueMachine(ConfigurableMachine):
 
     @property
     def stays_until(self) -> int:
-        """The last fencing token issued. The queue is kept until the log index reaches it."""
+        """The last fencing token issued. The queue is kept until the log index reaches it.
+
+        A new queue with this name draws its tokens from the log index, so it could otherwise repeat
+        a token.
+        """
         return self._tokens.last
 
     @property
@@ -661,7 +700,7 @@ class QueueMachine(ConfigurableMachine):
 
     @property
     def snapshot_bytes(self) -> int:
-        """The size of the jobs. Other state is in the resource's record, which compaction reads."""
+        """The estimated size of the jobs in a snapshot, without the state in `remainder`."""
         return self.stored_bytes
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
@@ -694,7 +733,7 @@ class QueueMachine(ConfigurableMachine):
         return [[_fields(item) for item in items], self.remainder()]
 
     def remainder(self) -> Any:
-        """Return the state that no retained log entry owns.
+        """Return the state that cannot be rebuilt from the log entries that compaction retains.
 
         It includes the last token, deliveries, attempt counts, dead letters, waiters and limits.
         """
@@ -707,15 +746,17 @@ class QueueMachine(ConfigurableMachine):
             [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
             *sorted(self._unheard),
         ]
-        if self._started or self._dropped:  # never below version 3
+        # Both are empty below version 3, so older versions keep their snapshot format.
+        if self._started or self._dropped:
             state.append([self._dropped, *map(self._started.get, self._delivered)])
         return self.folkmoot_wrap(state)
 
     def _stored(self, table: Mapping[int, object], ids: list[int]) -> object:
-        """Return a table as `[id, value]` pairs, or as two encoded columns if the queue has more
-        than DEAD_MAX dead letters.
+        """Return the entries of `table` for `ids`, in the form that a snapshot stores.
 
-        Encoding and validating that many pairs would pause the server for an election timeout.
+        The form is a list of `[id, value]` pairs. With more than DEAD_MAX dead letters, it is one
+        byte string that encodes a list of IDs and a list of values. Encoding and validating that
+        many pairs would pause the server for an election timeout.
         """
         if len(self._dead) <= DEAD_MAX:
             return [[one, table[one]] for one in ids]
@@ -746,7 +787,8 @@ class QueueMachine(ConfigurableMachine):
     ) -> None:
         """Restore a job from its `put` entry, or update it from the entry that last requeued it.
 
-        Ordinal 1 is present if the job's delay had not yet ended.
+        `ordinals` lists the parts of the entry that are still needed. 0 stands for the job, and 1
+        for a delay that had not yet ended.
         """
         if name == _RETURNED:
             number, order, tries, delay_ms = args
@@ -775,7 +817,10 @@ class QueueMachine(ConfigurableMachine):
     # -- steps -------------------------------------------------------------------------------------
 
     def _add(self, context: Context, item: Item, delay_ms: int) -> None:
-        """Retain the current entry for a new or requeued job, and offer the job after any delay."""
+        """Make a new or requeued job available for delivery, at once or after `delay_ms`.
+
+        This also marks the current log entry as one that compaction must retain.
+        """
         item.due = context.time + delay_ms
         if delay_ms:
             context.retain(2)
@@ -798,7 +843,7 @@ class QueueMachine(ConfigurableMachine):
     def _fail(
         self, context: Context, item: Item, delay_ms: int, is_hopeless: bool, reason: str
     ) -> None:
-        """Retry a job that was taken back, or make it a dead letter."""
+        """Requeue a job whose delivery failed, or dead-letter it if hopeless or out of attempts."""
         if is_hopeless or self._is_spent(item):
             self._bury(context, item, reason, context.session)
         else:
@@ -809,7 +854,7 @@ class QueueMachine(ConfigurableMachine):
     def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
         """Requeue a job, and record its position and attempts in the current log entry.
 
-        This supersedes the entry that requeued the job before, if there is one.
+        If an earlier entry requeued the job, compaction may now drop that entry.
         """
         if item.returned:
             context.supersede(item.returned)
@@ -884,7 +929,7 @@ class QueueMachine(ConfigurableMachine):
         note_end(context, session, request)
 
     def _put_back(self, context: Context, item: Item) -> None:
-        """Offer an item again without counting its last delivery."""
+        """Make a job available again, without counting its last delivery as an attempt."""
         self._count(item, -1)
         self._order.free(item)
         self._serve(context)
@@ -941,7 +986,10 @@ class QueueMachine(ConfigurableMachine):
             self._drop(context, item)
 
     def _drop(self, context: Context, item: Item) -> None:
-        """Delete a job that is no longer offered or running, and unblock the next with its key."""
+        """Delete a job, and unblock the next job with its key.
+
+        The caller must already have removed it from the ready, delayed or running jobs.
+        """
         self._forget(context, item)
         self._order.leave(item)
 

@@ -22,7 +22,7 @@ V = TypeVar("V")
 
 
 class QueueOperator(Proxy, Generic[V]):
-    """The base class of `Queue`."""
+    """The methods that `Queue` inherits for inspecting its backlog and revoking running jobs."""
 
     _values: Values[V]
     _retry_delay_s: float
@@ -82,8 +82,8 @@ class QueueOperator(Proxy, Generic[V]):
         The job, or the next one with its key, can start before that worker has stopped. Only
         `fence=task` then protects shared data.
 
-        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, revoking
-        a job ends the rollback to releases before 0.7.0.
+        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, the
+        servers can no longer be rolled back to a release before 0.7.0 once a job has been revoked.
 
         Args:
             job: A result of `running()`, to revoke only that attempt, or a job's ID.

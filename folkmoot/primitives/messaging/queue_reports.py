@@ -12,8 +12,10 @@ from folkmoot.core import lazy_attrs
 
 V = TypeVar("V")
 RunningRow = tuple[int, int, bytes, int, str, int, str, int | None, int]
-"""Token, job ID, value, attempt, key, session, client name, age in ms, and number of jobs
-blocked.
+"""One job in the result of the `running` query.
+
+The fields are the token, job ID, value, attempt, key, session, client name, age in ms (None if
+unknown), and number of later jobs with the same key.
 """
 BlockerRow = tuple[int, str, int, bool, int | None, int]
 """The fields of `BlockingJob`, with times in ms."""
@@ -66,7 +68,7 @@ class BlockingJob:
     is_running: bool
     """If false, the job waits for a delay or a retry."""
     age: float | None
-    """As in `RunningJob`, or `None` for a delayed job."""
+    """Seconds since the attempt began. `None` if delayed, or if it began below feature level 6."""
     blocked_for: float
     """Seconds for which the next job with that key has been ready."""
 
@@ -98,9 +100,15 @@ class QueueStatus:
     oldest_ready_age: float | None
     """The longest time since a ready job was added or became due. `None` if no job is ready."""
     oldest_running_age: float | None
-    """`None` if no job is running, or if the oldest began below feature level 6."""
+    """Seconds since the oldest running attempt began.
+
+    `None` if no job is running, or if the oldest began below feature level 6.
+    """
     blockers: tuple[BlockingJob, ...]
-    """The ten jobs that block the most others, among those running and the next 10,000 due."""
+    """Up to ten jobs that block the most later jobs with the same key.
+
+    They are chosen from the running jobs and the first 10,000 delayed jobs to fall due.
+    """
 
     @property
     def reasons(self) -> list[str]:

@@ -67,9 +67,7 @@ SOON_S = 0.05
 Later delays grow to RETRY_S.
 """
 AHEAD_S = 60.0
-"""A clock error is logged if an occurrence has fired more than this far ahead of the local
-clock.
-"""
+"""An error is logged if an occurrence has fired more than this far ahead of the local clock."""
 
 
 class Occurrences(Protocol):
@@ -102,7 +100,10 @@ class ScheduleDescription:
     """The state of a schedule."""
 
     fired: float
-    """Unix timestamp of the last occurrence that fired, or 0 if none has."""
+    """Unix timestamp of the last occurrence that fired, or was skipped because a job was running.
+
+    It is 0 before the first occurrence, and after `forget()`.
+    """
     worker: Party | None
     """The client that is running the job, if any."""
     waiting: int
@@ -125,8 +126,9 @@ class Schedule(Held):
     If a process fails before it starts the job, another runs it. The occurrence can be lost if the
     call is interrupted, or its session expires, while it records the start.
 
-    If the clients' clocks differ, the fastest decides. If one was far ahead, nothing runs until
-    that time or until you call `forget()`.
+    If the clients' clocks differ, the clock that is furthest ahead triggers each occurrence. If a
+    wrong clock has fired an occurrence far in the future, nothing runs until that time has passed
+    or you call `forget()`.
     """
 
     _words = attrs.evolve(
@@ -198,8 +200,8 @@ class Schedule(Held):
         function ends only that occurrence.
 
         After `ttl` or `grace`, the function is told to stop, as under any lost grant. The
-        occurrence is logged, and is not run again. A function that still runs 10 seconds later is
-        fenced off, and may overlap the next occurrence.
+        occurrence is logged, and is not run again. A function that still runs 10 seconds later may
+        overlap the next occurrence, but writes that are fenced with its `Firing` are rejected.
 
         Args:
             function: Called with a `Firing` for each occurrence that this process wins.
@@ -268,7 +270,8 @@ class Schedule(Held):
                 pass  # another run holds the schedule, so this occurrence is skipped
             except ConditionFailed as error:
                 # `error.data` is the last occurrence that fired. If it precedes this one, the
-                # holder has not begun its job or may be dead, so ask again shortly.
+                # request was rejected because the process that holds the schedule has not begun its
+                # job or may be dead, so ask again shortly.
                 if error.data < round(due * 1000):
                     await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
                     continue
@@ -329,7 +332,7 @@ class Schedule(Held):
         return f"the job of {self!r} due at {due:.0f}"
 
     def _skips_reported(self, firing: Firing, *, overlap: bool) -> Periodic:
-        """Return a context manager that warns if the job runs so long that occurrences are skipped.
+        """Return a context manager that warns if a long job causes occurrences to be skipped.
 
         The warning repeats at growing intervals.
         """
@@ -458,14 +461,19 @@ class ScheduleSlot(Slot[Firing]):
 
     @property
     def deadline(self) -> float:
-        """The time at which the pool must call `run_out`.
+        """The time at which the pool must stop or abandon this slot's work, by calling `run_out`.
 
-        A closing pool also limits the wait for `begin`, because the cluster may be unreachable.
+        A closing pool also limits the wait for the `begin` command, which records the start of an
+        occurrence, because the cluster may be unreachable.
         """
         return self._pool.grace_ends_at + LEAVE_S if self._is_recording else super().deadline
 
     def run_out(self, now: float) -> None:
-        """Stop waiting for `begin` if that is in flight. Otherwise stop or abandon the job."""
+        """Handle the expiry of `deadline`.
+
+        If the `begin` command, which records the start of an occurrence, is in flight, stop waiting
+        for it. Otherwise tell the job to stop, or abandon it if it was already told.
+        """
         if self._is_recording:
             self._is_recording = False
             self.stop_waiting()

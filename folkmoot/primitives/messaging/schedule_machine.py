@@ -56,7 +56,8 @@ class ScheduleMachine(HeldMachine):
         """
         self._check_new(due_ms)
         if not context.lives(context.session, request):
-            return 0  # another alternative of the request has won: see core/protocol/choice.py
+            # Another alternative of the same `wait_any` call has won (core/protocol/choice.py).
+            return 0
         holder = None if waits else self._grants.holder
         if holder and (holder.token != self._begun or context.is_overdue(holder.session)):
             # The holder may never begin its job, or may be dead. A skipped occurrence cannot be run
@@ -87,7 +88,10 @@ class ScheduleMachine(HeldMachine):
     @command
     @operates
     def forget(self, context: Context) -> None:
-        """Clear the last occurrence. One that a fast clock recorded blocks all earlier times."""
+        """Clear the record of the last occurrence.
+
+        If a wrong clock has recorded a future occurrence, no earlier one can fire until this runs.
+        """
         context.accept()  # this command cannot fail, so it never aborts a transaction
         self._fired_ms = 0
 

@@ -1,4 +1,4 @@
-"""Runs a job alone in its process if it may have crashed an earlier one.
+"""Runs a job alone in its process if the job may have crashed an earlier worker process.
 
 A crash uses an attempt of every job in the process, and the next worker receives the same jobs. A
 job that keeps being lost is therefore a suspect, and gets a turn in which no other job runs.
@@ -43,9 +43,11 @@ A single loss is usually a restart or an outage. Without the upper bound, a cras
 unlimited attempts would be run alone forever, and the jobs after it would never run.
 """
 PATIENCE_S = 300.0
-"""How long a job without a `ttl` can keep other jobs from starting while a suspect is isolated.
+"""How many seconds a running job without a `ttl` can keep other jobs from starting.
 
-The limit prevents a deadlock, because the running job may be waiting for one of those jobs.
+Other jobs are held back while a job that is suspected of crashing its process runs alone, or waits
+to do so. The limit prevents a deadlock, because the running job may be waiting for one of those
+jobs.
 """
 _POLL_S = 1.0
 _QUERY_TIMEOUT_S = 10.0
@@ -59,12 +61,12 @@ class _Group:
 
     def __init__(self) -> None:
         self.taking: dict[Seat, None] = {}
-        """The seats that run no job, but may have a delivery or an acknowledgement in flight."""
+        """The loops that run no job, but may have a delivery or an acknowledgement in flight."""
         self.checking: dict[Seat, anyio.Event] = {}
-        """The seats that are querying whether their new job may have crashed earlier workers."""
+        """The loops that are querying whether their new job may have crashed earlier workers."""
         self.running: dict[Seat, None] = {}
         self.turns: dict[Seat, None] = {}
-        """The seats that need to run a job alone, in order. Only the first may do so now."""
+        """The job loops that need to run a job alone, in order. Only the first may do so now."""
         self.asleep: dict[Seat, Waiter[None]] = {}
 
     @property
@@ -73,28 +75,31 @@ class _Group:
 
     @property
     def is_suspended(self) -> bool:
-        """Whether an isolated job has run past `patience_s`, so that others may run beside it."""
+        """Whether a job has run alone for its loop's `patience_s`, so that others may start too."""
         return (first := self.first) is not None and first in self.running and first._is_overdue
 
     @property
     def is_open(self) -> bool:
-        """Whether any seat may start a job."""
+        """Whether all loops may start jobs: no job must run alone, or one has done so too long."""
         return not self.turns or self.is_suspended
 
     @property
     def is_busy(self) -> bool:
-        """Whether a job is running within its `patience_s`, so that no job can run alone yet."""
+        """Whether a job that must run alone still has to wait for a running job.
+
+        A job that has run for longer than its loop's `patience_s` is not waited for.
+        """
         return not all(seat._is_overdue for seat in self.running)
 
     def wake(self) -> None:
-        """Wake the first seat that needs to run a job alone, or all seats if there is none."""
+        """Wake the first job loop that needs to run a job alone, or all loops if there is none."""
         for seat in [first] if (first := self.first) else list(self.asleep):
             if (waiter := self.asleep.pop(seat, None)) is not None:
                 waiter.set_result(None)
 
 
 _GROUPS: WeakValueDictionary[object, _Group] = WeakValueDictionary()
-"""The group of each async client, and under the key None the group of all blocking clusters.
+"""The shared state of each async client's job loops. All blocking clusters use the key None.
 
 Blocking clusters can share a group because they share an event loop. An async client may run in
 another thread, or represent a separate process in a simulation.
@@ -103,7 +108,7 @@ at_fork(after_in_child=_GROUPS.clear)
 
 
 class _Loop(Protocol):
-    """The part of `JobLoop` that its seat uses."""
+    """The part of `JobLoop` that `Seat` uses."""
 
     async def obtain(self, timeout_s: float | None) -> Task[Any]: ...
 
@@ -111,7 +116,10 @@ class _Loop(Protocol):
 
 
 class Seat:
-    """Decides when one job loop may take and start a job."""
+    """Decides when one job loop may take and start a job.
+
+    The seats of a process cooperate, so that a job that may be crashing its workers runs alone.
+    """
 
     def __init__(self, resource: ResourceHandle, loop: _Loop) -> None:
         self.patience_s = PATIENCE_S
@@ -122,7 +130,7 @@ class Seat:
         )
         self._receiving: anyio.CancelScope | None = None
         self._suspect = 0
-        """The ID of the job that this seat has asked to run alone."""
+        """The ID of the job that this loop last asked to run alone, as it may cause crashes."""
         self._started_at = 0.0
 
     async def next_job(self) -> Task[Any]:
@@ -143,7 +151,7 @@ class Seat:
             raise
 
     def leave(self) -> None:
-        """Stop holding up the other seats. Idempotent."""
+        """Mark this job loop as having no job, so that no other loop waits for it. Idempotent."""
         self._group.taking.pop(self, None)
         self._group.running.pop(self, None)
         self._end_turn()
@@ -153,7 +161,7 @@ class Seat:
         return self._client.now() - self._started_at >= self.patience_s
 
     async def _wait_until_allowed(self) -> None:
-        """Wait without a job until all seats may start jobs, or this seat may run one alone."""
+        """Wait without a job until all loops may start jobs, or this loop may run one alone."""
         group = self._group
         await self._loop.confirm()
         del group.taking[self]
@@ -171,8 +179,8 @@ class Seat:
     async def _receive(self) -> Task[Any] | None:
         """Take a job from the queue.
 
-        Returns None if another seat cancels the wait in order to run a job alone, or if this seat
-        is due to run one alone and no job is ready.
+        Returns None if another job loop cancels the wait in order to run a job alone, or if this
+        loop is due to run one alone and no job is ready.
         """
         try:
             with self._client.scope_type() as self._receiving:
@@ -206,8 +214,8 @@ class Seat:
         group = self._group
         if task.attempt == 1 or not await self._is_suspect(task) or group.is_suspended:
             self._end_turn()
-            # Wait for the seats that are still checking their jobs. If this job crashed the process
-            # now, each of those jobs would lose an attempt.
+            # Wait for the loops that are still querying whether their new jobs must run alone. If
+            # this job crashed the process now, each of those jobs would lose an attempt.
             for answered in tuple(group.checking.values()):
                 await answered.wait()
             return group.is_open
@@ -253,7 +261,10 @@ class Seat:
             self._group.wake()
 
     async def _sleep(self) -> None:
-        """Wait for a change in the group, or long enough for a job to become overdue."""
+        """Sleep until another job loop wakes this one, or for at most `_POLL_S`.
+
+        The timeout is needed because nothing signals that a running job has exceeded `patience_s`.
+        """
         waiter = self._group.asleep[self] = Waiter()
         try:
             with real_time.move_on_after(_POLL_S):

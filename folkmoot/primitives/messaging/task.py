@@ -71,7 +71,7 @@ class Task(Grant, Generic[V]):
         self.id: int = answer[1]
         """The job's ID, as returned by `Queue.put()`."""
         self.attempt: int = answer[2]
-        """The number of this delivery, starting at 1."""
+        """The number of this attempt, from 1. A delivery that was put back does not count."""
         holding.job = self.id
         self._values = values
         self._data: bytes | None = answer[3]
@@ -82,7 +82,8 @@ class Task(Grant, Generic[V]):
         return self._values.decode_among("", self._data or b"")
 
     # In Python 3.11, `cached_property` has one lock for all instances. A thread could hold it while
-    # its converter waits for the event loop, which also reads `value`.
+    # the code that decodes its value waits for the event loop. If the loop then read any job's
+    # `value`, the two would deadlock, so disable the lock.
     vars(value)["lock"] = nullcontext()
 
     async def load(self, timeout_s: float | None) -> None:
@@ -131,7 +132,11 @@ class Task(Grant, Generic[V]):
 
     @property
     def _is_done(self) -> bool:
-        """Whether the job may be acknowledged although its program is stopping."""
+        """Whether the job may be acknowledged although its program is stopping.
+
+        Its block must have run to the end without learning of the stop or releasing the job, and
+        its value must be decodable.
+        """
         return self._has_returned and not self._was_told and self._decoding_error is None
 
     async def __aexit__(

@@ -117,7 +117,10 @@ class TopicDescription:
     """Revision of the newest message, or 0 if none was ever published. With `remove_idle`, this
     and `floor` start at the revision before the topic's first use."""
     floor: int
-    """Revision of the newest discarded message, or 0 if none was discarded."""
+    """Revision of the newest discarded message, or 0 if none was discarded.
+
+    With `remove_idle`, it starts at the revision before the topic's first use instead of 0.
+    """
     retained: int
     """Number of retained messages. Unacknowledged messages can push it above `count_max`."""
     retained_bytes: int
@@ -319,7 +322,7 @@ class Topic(Proxy, Generic[V]):
         return await self._resource.command(TopicMachine.delete_cursor, name, timeout=timeout)
 
     async def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
-        """Return `(session ID, client name)` for each subscribed session.
+        """Return `(session ID, client name)` for each subscribed session, up to 1,000.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -356,8 +359,8 @@ class Topic(Proxy, Generic[V]):
     ) -> None:
         """Change the retention for all clients, until the topic is deleted.
 
-        Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
-        messages against `count`, as usual. Omitted settings stay as they are.
+        Messages beyond the new limits are dropped, oldest first. As usual, messages that a cursor
+        has not acknowledged are kept even beyond `count`. Omitted settings stay as they are.
 
         The servers drop 2,000 messages at a time.
 
@@ -585,8 +588,9 @@ class Consumer(Generic[V]):
     async def __anext__(self) -> Delivery[V] | Resync[Gap]:
         """Wait for the next message, or return a `Resync` if messages were missed.
 
-        With `auto_ack`, this also acknowledges the previous message. Raises `ResourceDeleted` if
-        the topic or cursor is deleted, and `ClosedError` if the client is closed.
+        With `auto_ack`, this also acknowledges the previous message, in the background and possibly
+        together with later ones. Raises `ResourceDeleted` if the topic or cursor is deleted, and
+        `ClosedError` if the client is closed.
         """
         if self._auto_ack:
             self._done = self._read
@@ -661,8 +665,8 @@ class Consumer(Generic[V]):
             (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
         elif type(self._since) is int and before is None:
             _, revision = await self._resource.query(TopicMachine.read, self._since, 1)
-            # A future revision must have come from another store. Start at the current revision
-            # instead, so that the cursor does not skip new messages.
+            # A `since` above the cluster's current revision cannot have come from this log. Start
+            # at the current revision instead, so that the cursor does not skip new messages.
             if self._since > revision:
                 self._since = present = revision
         self._claim = claim = await self._obtain()
@@ -724,8 +728,9 @@ class Consumer(Generic[V]):
         return self._acknowledgement is not None and not self._acknowledgement.done
 
     def _send_acknowledgement(self) -> None:
-        """Acknowledge the processed messages, if there are new ones, without awaiting a
-        response.
+        """Acknowledge any newly processed messages, without awaiting the response.
+
+        Nothing is sent if the cursor has been lost, or if the client is overloaded.
         """
         claim = self._held()
         if self._done <= self._acknowledged or claim.loss() is not None:

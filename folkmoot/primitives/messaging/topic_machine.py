@@ -29,6 +29,9 @@ The interface is:
                grants and ejections, to consumers (`base/grant_queue.py`); a grant carries the
                cursor's acknowledged revision
 
+The commands and queries for settings, such as `folkmoot_configure`, are described in
+`base/settings_machine.py`.
+
 For compaction, each message and subscription is owned by the log entry that created it (see
 `Context.retain`). `remainder` stores the rest, which is small: the head and floor, which outlive
 all messages, the cursors, and the last fencing token.
@@ -68,19 +71,22 @@ COUNT_DEFAULT, COUNT_MAX = 1000, 1_000_000
 BYTES_DEFAULT, BYTES_MAX = 16 << 20, 1 << 30
 AGE_MAX_MS = 10 * 365 * 24 * 3600 * 1000
 HELD_MAX = 100_000
-"""The most messages that a topic retains for its cursors, unless `count` or HELD_COST_BYTES allows
-more.
+"""The most messages that a topic retains for cursors that have not acknowledged them.
+
+The limit is higher if `count` or, from version 2, `bytes // HELD_COST_BYTES` exceeds it.
 
 This bounds the per-message overhead, which `bytes` does not count. Beyond the limit, the oldest
 message is dropped, and a consumer that has not read it sees a gap.
 """
 HELD_COST_BYTES = 256
-"""From version 2, cursors can retain `bytes // HELD_COST_BYTES` messages if that exceeds
-HELD_MAX.
+"""The assumed memory overhead of one retained message.
+
+From version 2, cursors can retain `bytes // HELD_COST_BYTES` messages if that exceeds HELD_MAX.
 """
 RELEASED_MAX = 100_000
-"""From version 2, the most messages that one command drops. Any others are dropped in later
-steps.
+"""From version 2, the most messages that one command drops.
+
+The rest of the excess is dropped by `on_deadline`, AGED_MAX messages at a time.
 """
 CURSORS_MAX = 10_000
 """Maximum number of cursors per topic. Creating another raises LimitExceeded."""
@@ -90,9 +96,7 @@ PAGE_MESSAGES_MAX = 1000
 LISTED_MAX = 1000
 """The most subscribers or cursors that a query lists. `describe` also returns their full counts."""
 AGED_MAX = 2000
-"""The most messages dropped in one step of expiry or trimming, so that no step stalls the
-server.
-"""
+"""The most messages that one step of expiry or trimming drops, to avoid stalling the server."""
 _AGE = "age"
 
 
@@ -339,7 +343,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         }
 
     def folkmoot_subscribed(self, context: Context) -> None:
-        """Initialize the head and floor of a `remove_idle` topic if this is its first use."""
+        """Set the starting revision of a `remove_idle` topic, if a subscriber is its first user."""
         self._begin(context)
 
     def folkmoot_config(self) -> dict[str, int]:
@@ -383,7 +387,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
                 cursor.grants.grant_next(context, cursor.acknowledged)
 
     def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
-        """End an absent waiter's claim on a cursor."""
+        """End the cursor request of a consumer that the cluster considers paused or dead.
+
+        If the request held the cursor, the next waiter gets it.
+        """
         for _, cursor in sorted(self._claimed.get(session, {}).items()):
             if (claim := cursor.grants.find(session, request)) is not None:
                 cursor.grants.eject(context, claim, ABSENT)
@@ -400,7 +407,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     @property
     def stays_until(self) -> int:
-        """The last fencing token issued. The topic is kept until the log index reaches it."""
+        """The last fencing token issued. The topic is kept until the log index reaches it.
+
+        A new topic with this name draws its tokens from the log index, so it could otherwise repeat
+        a token.
+        """
         return self._tokens.last
 
     @property
@@ -416,7 +427,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     @property
     def folkmoot_has_values(self) -> bool:
-        """Whether messages are retained. Cursors do not prevent recording a codec."""
+        """Whether any messages are retained.
+
+        A topic that has only cursors counts as empty, so a client can still record its codec.
+        """
         return len(self._messages) > 0
 
     @property
@@ -449,11 +463,16 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return not (has_past or self._subscriptions or self._cursors)
 
     def snapshot(self) -> list[object]:
-        """Return the remainder, messages and subscriptions."""
+        """Return the whole state: the result of `remainder`, the messages and the subscriptions."""
         return [self.remainder(), self._messages.snapshot(), self._subscriptions.snapshot()]
 
     def remainder(self) -> Any:
-        """Return head, floor, the last token, and the cursors in order of creation."""
+        """Return the state that cannot be rebuilt from the log entries that compaction retains.
+
+        That is the revisions of the newest message and the newest discarded one, the last fencing
+        token, the cursors in order of creation, whether a trim is in progress, and any reconfigured
+        settings.
+        """
         cursors = [
             [name, cursor.acknowledged, cursor.grants.snapshot()]
             for name, cursor in self._cursors.items()
@@ -488,7 +507,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             context.set_deadline(_AGE, context.time + age_ms)
 
     def _begin(self, context: Context) -> None:
-        """On the first use of a `remove_idle` topic, set its head and floor just below this entry.
+        """On the first use of a `remove_idle` topic, mark all earlier revisions as discarded.
 
         An earlier topic with this name may have had messages, so a reader that resumes from an
         older revision must see a gap.
@@ -554,7 +573,8 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
                 and messages.size_bytes <= limits.bytes
                 and len(messages) <= self._held_max(context)
             ):
-                break  # the slowest cursor also holds every later message
+                # The slowest cursor has not acknowledged this message, and so no later one either.
+                break
             context.supersede(messages.drop_oldest())
             above -= 1
             if self._is_trimming and count - len(messages) == AGED_MAX:

@@ -82,7 +82,7 @@ class Worker:
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has stopped taking jobs. Some may still be running."""
+        """Whether the worker has stopped taking jobs. Some may still be running."""
         return self._pool.is_closed
 
     async def start(self) -> Self:
@@ -159,7 +159,8 @@ class Worker:
         await self._pool.serve(self._call)
 
     async def _call(self, grant: Grant) -> None:
-        if not is_undecodable(grant):  # otherwise the loop dead-letters it
+        # Skip an undecodable job. `JobLoop` makes it a dead letter when this call returns.
+        if not is_undecodable(grant):
             await call_with(self._function, grant)
 
     @property

@@ -49,7 +49,7 @@ Phase = Enum("Phase", ["IDLE", "RUNNING", "STOPPING", "ABANDONED"])
 
 CONCURRENCY_MAX = 10_000
 REPLACED_MAX = 32
-"""The number of slots that a pool may have beyond its concurrency, to replace abandoned ones."""
+"""The most extra tasks or threads that a pool runs to replace those stuck in abandoned jobs."""
 
 _POOLS: WeakKeyDictionary[Pool, None] = WeakKeyDictionary()
 at_fork(after_in_child=_POOLS.clear)
@@ -81,7 +81,7 @@ class JobExited(Exception):
 
 
 class Pool(Loop):
-    """Supervises one worker: starts a slot per concurrent job, and enforces the time limits.
+    """Supervises one worker's slots, which each run one job at a time, and enforces time limits.
 
     `source` is the application's queue or schedule, and `owner` is the client or blocking cluster
     that closes the pool.
@@ -96,7 +96,7 @@ class Pool(Loop):
         """An exception that a signal handler raised inside a job, kept to be raised again."""
         self._slots: list[Slot[Any]] = []
         self._starting = 0
-        """The number of slots whose task or thread has yet to call `serve`."""
+        """The number of tasks or threads that were started, but have not yet called `serve`."""
         self._refusals = Reminder(-math.inf)
         self._stopped_at = math.inf
         self._has_stopped_slots = False
@@ -113,21 +113,24 @@ class Pool(Loop):
 
     @property
     def grace_ends_at(self) -> float:
-        """When running jobs are told to stop, on the client's clock."""
+        """When running jobs are told to stop, on the client's clock.
+
+        It is infinite until the pool stops or pauses, or if `grace` has no limit.
+        """
         return self._stopped_at + self.grace_s
 
     @property
     def is_busy(self) -> bool:
-        """Whether a job runs that has not been abandoned. Safe from any thread."""
+        """Whether a job is running, other than those abandoned for not stopping. Thread-safe."""
         return any(slot.is_busy for slot in tuple(self._slots))
 
     @property
     def has_abandoned_jobs(self) -> bool:
-        """Whether a function still runs although its job was given away."""
+        """Whether a job's function did not stop in time, and still runs without its grant."""
         return self._usable < len(self._slots)
 
     async def run(self, proxy: Any, start_slot: Callable[[], object]) -> None:
-        """Supervise until closed. `proxy` is the async form of `source`.
+        """Supervise the jobs until the pool is closed. `proxy` is the async queue or schedule.
 
         `start_slot` must have a new task or thread call `serve`, or else return False.
         """
@@ -136,8 +139,9 @@ class Pool(Loop):
         self.retry = BackgroundRetry(self.client, title, also=(LimitExceeded, NotHeld, TaskLost))
         try:
             await self._supervise(start_slot)
-            # Wait for the slots' last commands. This withdrawal does nothing, but a session's
-            # commands are applied in order, so its response comes after theirs.
+            # Wait for the job loops' last commands, such as acknowledgements. This withdrawal does
+            # nothing, but a session's commands are applied in order, so its response comes after
+            # theirs.
             with suppress(FolkmootError):
                 number = next(self.client.numbers)
                 await proxy._resource.undo(proxy._words.withdraw, number).wait(LEAVE_S)
@@ -152,7 +156,10 @@ class Pool(Loop):
             self.is_running = False
 
     async def serve(self, function: Function) -> None:
-        """Run jobs in the current task, or in the thread that waits for it."""
+        """Run one job after another by calling `function`, as one of the pool's slots.
+
+        In the sync API, `function` passes each job to the thread that waits for this call.
+        """
         self._starting -= 1
         self._slots.append(slot := self._new_slot(self, function))
         try:
@@ -180,7 +187,7 @@ class Pool(Loop):
             self._begin_grace()
 
     def pause(self) -> None:
-        """Like `stop`, but keep the slots and their threads for `resume`. Idempotent."""
+        """Stop taking jobs and begin the grace period, but allow a later `resume`. Idempotent."""
         if not self.is_paused:
             self.is_paused = True
             self._begin_grace()
@@ -202,13 +209,15 @@ class Pool(Loop):
         self.wake()
 
     def wake(self) -> None:
-        """Have the supervisor look at the slots."""
+        """Wake `_supervise` to check the jobs' deadlines and whether the pool has ended."""
         self._changed.set_result(None)
 
     def is_finishing(self, excluded: Container[object]) -> bool:
-        """Return whether a close must wait for a slot whose job has not been told to stop.
+        """Return whether the pool has a slot that is still finishing its work undisturbed.
 
-        Slots whose task or thread is in `excluded` are ignored.
+        A slot is a task or thread that runs jobs. It counts if its job has not been told to stop,
+        or if it is idle and `Slot.is_awaited`. Slots whose task or thread is in `excluded` are
+        ignored.
         """
         waited = (slot for slot in self._slots if slot.is_awaited and slot.runner not in excluded)
         return self.is_running and any(slot.phase is not Phase.STOPPING for slot in waited)
@@ -225,14 +234,16 @@ class Pool(Loop):
                 self._fill(start_slot, now)
             elif not any(slot.is_awaited for slot in self._slots):
                 return
-            # A job that starts meanwhile is not due before `ttl_s`, so it need not wake this task.
+            # Sleep for at most `ttl_s`. A job that starts during the sleep cannot exceed its `ttl`
+            # before the sleep ends, so starting a job need not wake this task.
             delays = (slot.deadline - now for slot in self._slots)
             with real_time.move_on_after(min(reloader.POLL_S, self.limits.ttl_s, *delays)):
                 await self._changed.wait()
 
     def _fill(self, start_slot: Callable[[], object], now: float) -> None:
-        """Start slots up to `capacity`. If a thread cannot start, warn and leave it to a later
-        call.
+        """Start tasks or threads until the pool can run `capacity` jobs at once.
+
+        If a thread cannot start, this warns and returns. The next call tries again.
         """
         for count in range(self._usable + self._starting, self.capacity):
             if start_slot() is False:
@@ -247,7 +258,10 @@ class Pool(Loop):
 
     @property
     def capacity(self) -> int:
-        """The concurrency, less the abandoned slots that cannot be replaced."""
+        """The number of jobs that the pool may run at once, not counting abandoned jobs.
+
+        It is `concurrency`, less one for each abandoned job beyond REPLACED_MAX that still runs.
+        """
         return self.limits.concurrency - max(0, len(self._slots) - self._usable - REPLACED_MAX)
 
     @property
@@ -259,7 +273,7 @@ class Slot(Generic[G]):
     """One task or thread of a pool. A subclass obtains grants, and passes them to `perform`."""
 
     _overlap: str
-    """The consequence of abandoning a job, for the log."""
+    """For the warning about a job that did not stop: the sentence that says what it may overlap."""
 
     def __init__(self, pool: Pool, function: Function) -> None:
         self.client, self.runner = pool.client, caller()
@@ -272,7 +286,7 @@ class Slot(Generic[G]):
 
     @property
     def deadline(self) -> float:
-        """When `run_out` has to be called."""
+        """When the job's `ttl`, grace period or cleanup time ends, and the pool calls `run_out`."""
         is_running = self.phase is Phase.RUNNING
         return min(self._due, self._pool.grace_ends_at) if is_running else self._due
 
@@ -280,8 +294,9 @@ class Slot(Generic[G]):
     def is_awaited(self) -> bool:
         """Whether closing the pool waits for this slot.
 
-        An abandoned slot is never awaited. An idle slot is, because it may have a command in
-        flight, except during a session hand-over, when it could be waiting for that to end.
+        A slot with a job is awaited, unless the job was abandoned for not stopping in time. An idle
+        slot is awaited because it may have a command in flight. The exception is while a hand-over
+        or close has paused the client, because the slot could be waiting for that pause to end.
         """
         if self.phase is Phase.IDLE:
             return self.client.leaving is None
@@ -335,9 +350,7 @@ class Slot(Generic[G]):
                 self.phase, self._due = Phase.IDLE, math.inf
 
     def run_out(self, now: float) -> None:
-        """Tell a running job to stop, or abandon a job that was told and has not stopped in
-        time.
-        """
+        """Tell a running job to stop, or abandon one that was told and did not stop in time."""
         task = self._task
         assert task is not None, f"an idle slot of {self._pool.title} has a deadline"
         if self.phase is Phase.STOPPING:
@@ -385,7 +398,12 @@ class Slot(Generic[G]):
 
 @contextmanager
 def _exits_contained(pool: Pool) -> Iterator[None]:
-    """Keep a job from ending its worker with `sys.exit()` or another `BaseException`."""
+    """Keep a job from ending its worker with `sys.exit()` or another `BaseException`.
+
+    An `Exception`, cancellation, `GeneratorExit` or exception from this process's signal handlers
+    propagates. A successful exit counts as a normal return, unless a signal caused it in a child
+    process. Anything else is wrapped in `JobExited`.
+    """
     try:
         yield
     except BaseException as error:
