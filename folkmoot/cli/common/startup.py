@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 
 NOT_CLIENTS = frozenset(
     {"server", "gateway", "up", "demo", "doctor", "debug", "log", "snapshot", "recover", "status"}
-    | {"check", "keyring", "certs", "config", "completion", "version", "help"}
+    | {"check", "export", "keyring", "certs", "config", "completion", "version", "help"}
 )
 """The commands that may load an application's code, or that need no `shared://` server."""
 _OPTIONS_WITH_VALUE = ("--url", "--timeout", "--config")
