@@ -118,6 +118,8 @@ def export(
         raise click.UsageError("--data requires --before: pass the index that `explain` shows")
     if backup is not None and before is not None:
         raise click.UsageError("a backup holds only one state: pass either --backup or --before")
+    if backup is not None and output != "-" and _is_same_file(backup, output):
+        raise click.UsageError(f"-o {output} would replace the backup: choose another file")
     if backup is not None or before is not None:
         from folkmoot.cli.common.past import backup_state, past_cluster, past_state
 
@@ -129,6 +131,13 @@ def export(
             state = past_state(options, directory, kinds, before, with_events=False, exclusive=True)
         options.past = past_cluster(state)
     return _export(options, names, ("",) if everything else prefixes, output)
+
+
+def _is_same_file(path: Path, other: str) -> bool:
+    try:
+        return path.samefile(other)
+    except OSError:
+        return False
 
 
 def _own_directory(options: Options) -> Path:
