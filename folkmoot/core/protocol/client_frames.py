@@ -197,9 +197,14 @@ def hash_secret(secret: bytes) -> bytes:
     return hashlib.sha256(secret).digest()
 
 
-def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:
-    """Return a client's first frame. `token` is empty if the client has no access token."""
-    identity = {"name": name, "token": token} if token else name
+def hello_frame(cluster_id: bytes, name: str, token: str, previous_token: str = "") -> bytes:
+    """Return a client's first frame. `token` is empty if the client has no access token.
+
+    A client that tries a renewed token also sends the hash of `previous_token`, as `renews`. The
+    server then refuses the connection if the two tokens belong to different identities.
+    """
+    renews = {"renews": hash_secret(previous_token.encode())} if previous_token else {}
+    identity = {"name": name, "token": token, **renews} if token else name
     return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, identity)
 
 

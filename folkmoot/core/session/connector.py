@@ -138,7 +138,9 @@ class Connector:
             peer.is_accepted = peer.is_connected = True
             self._begin_step(peer, now)
             peer.credential = peer.renewed or self.renewal.in_use
-            hello = hello_frame(self.addresses.cluster.id, self._name, peer.credential.token)
+            token = peer.credential.token
+            previous_token = self.renewal.in_use.token if peer.renewed else ""
+            hello = hello_frame(self.addresses.cluster.id, self._name, token, previous_token)
             self.effects.send.append((number, hello))
 
     def disconnected(self, number: int, reason: str, now: float) -> None:

@@ -112,7 +112,11 @@ def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
         with cluster.lock("l") as held:
             sessions = site.node.server.replica.local.multiplexer.sessions
             (session,) = sessions.by_identity["client/app"]
-            for mistake, logged in ("", "must contain one token"), (old[:-1], "did not accept"):
+            for mistake, logged in [
+                ("", "must contain one token"),
+                (old[:-1], "did not accept"),
+                (site.run("token issue other"), "is for client/other, but this client is"),
+            ]:
                 file.write_text(mistake)
                 wait_until(lambda text=logged: text in caplog.text)
             file.write_text((new := site.run("token issue app")) + "\r\n", "utf-16")

@@ -118,20 +118,28 @@ class AccessControl:
 
     # -- tokens ------------------------------------------------------------------------------------
 
-    def identify(self, connection: ClientConnection, token: object) -> None:
+    def identify(self, connection: ClientConnection, announced: dict[str, object]) -> None:
         """Authenticate a connection at HELLO. Raises PermissionDenied or Unavailable on failure."""
         if connection.needs_token:
-            self._take_token(connection, token)
+            self._take_token(connection, announced.get("token"), announced.get("renews"))
         if self.policy.shuts_out(connection.identity):
             self.audit(DENIED, connection, operation="connect")
             raise self._refusal(_shut_out(connection.identity))
 
-    def _take_token(self, connection: ClientConnection, token: object) -> None:
+    def _take_token(self, connection: ClientConnection, token: object, renews: object) -> None:
+        """Authenticate by `token`. `renews` is the hash of the token that it replaces, if any."""
         digest = hash_secret(token.encode()) if type(token) is str else b""
         found = self.policy.tokens.get(digest)
         if found is None or found.ends_at <= self._unix_s():
             self.audit(DENIED, connection, operation="connect", token=token_id(digest))
             raise self._refusal(_UNAUTHENTICATED)
+        previous = self.policy.tokens.get(renews) if type(renews) is bytes else None
+        if previous is not None and previous.identity != found.identity:
+            # Another identity cannot resume the client's session, so its locks would be lost.
+            raise PermissionDenied(
+                f"the new token is for {found.identity}, but this client is {previous.identity}: "
+                "issue a token for the same name, or restart the client to change its identity"
+            )
         connection.identity, connection.token_hash = found.identity, digest
         self._review_at = min(self._review_at, found.ends_at)
 

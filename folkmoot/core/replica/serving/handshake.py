@@ -69,9 +69,7 @@ class ClientHandshake:
                 f"role {role!r} on the listener for clients; members connect to the peer address"
             )
         if not connection.greeted:
-            self._access_control.identify(
-                connection, announced.get("token") if type(announced) is dict else 0
-            )
+            self._access_control.identify(connection, announced if type(announced) is dict else {})
         # Also accept the ID of an earlier cluster from which this one was recovered. Clients of
         # that cluster may connect, but need new sessions.
         succeeds = self._lifecycle.succeeds
