@@ -124,6 +124,10 @@ class Options:
         if not self.json:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
 
+    def confirm(self, question: str) -> None:
+        """Abort unless the user agrees. The prompt goes to standard error, not into a pipe."""
+        click.confirm(question, abort=True, err=True)
+
     def progress(self, what: str, total: int, unit: str = "bytes") -> closing[ProgressLine]:
         """Show the progress of a block on standard error, unless --json was given."""
         from folkmoot.cli.common.progress_bar import ProgressLine

@@ -6,6 +6,7 @@ a listed name. The servers check again that each resource is unused when they ap
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Mapping
@@ -38,6 +39,8 @@ class BulkDeletion:
         self._upgrade: Mapping[str, Any] = {}
         self._rows: dict[str, dict[str, object]] = {}
         """The output row of each resource whose outcome is known, by name."""
+        self._first_index = 0
+        """The log index of the first deletion, or 0 if nothing has been deleted."""
 
     def run(self, *, is_dry_run: bool, is_confirmed: bool) -> int:
         """Run the command, and return its exit code."""
@@ -56,7 +59,7 @@ class BulkDeletion:
                 raise click.UsageError(
                     "cannot prompt for confirmation here: pass --yes, or --dry-run for a preview"
                 )
-            click.confirm("Delete them and their contents?", abort=True, err=True)
+            self._options.confirm("Delete them and their contents?")
         try:
             return with_cluster(self._options, self._delete_all)
         finally:  # also after a failure or Ctrl-C, which can leave the work partly done
@@ -128,13 +131,16 @@ class BulkDeletion:
                     continue
                 if result is None:
                     self._options.applied = "maybe"
+                    self._first_index = self._first_index or call.index
                     self._record(one, "deleted")
                 elif isinstance(result, str):
                     self._record(one, "kept", result)
                 else:
                     postponed.append(one)
                     entries_needed = max(entries_needed, result)
-            # Their fencing tokens are ahead of the log. Advance it with commands that do nothing.
+            # A postponed resource has issued fencing tokens above the current log index, so a new
+            # resource with its name would issue lower ones. Advance the index with commands that
+            # do nothing, and then try again.
             for _ in range(min(entries_needed - 1, step)):
                 directory.send(Directory.choice_over, 0).abandon()
             resources = postponed
@@ -151,5 +157,11 @@ class BulkDeletion:
     def _report(self) -> None:
         rows = [self._rows[name] for name in sorted(self._rows)]
         self._options.out.table(rows, _COLUMNS)
+        if self._first_index:
+            self._options.notice(
+                "to recover deleted data, start with `folkmoot export --prefix "
+                f"{shlex.quote(self._prefix)} --before {self._first_index}`; its --help has the "
+                "steps, and the types that cannot be recovered"
+            )
         if outcomes := Counter(row["outcome"] for row in rows):
             self._options.notice(", ".join(f"{what}: {n:,}" for what, n in outcomes.items()))

@@ -44,6 +44,16 @@ def test_a_deletion_is_undone_while_the_application_runs(url):
         assert dict(receipts.items()) == RECEIPTS | later
 
 
+def test_a_deletion_by_prefix_names_the_export_that_undoes_it(url):
+    with folkmoot.sync.open(url) as cluster:
+        for name in "abc":
+            cluster.counter(f"old days/{name}").add()
+    expected = cli("export --all", url=url).out
+    deleted = cli("resource delete --prefix 'old days/' --yes", url=url)
+    assert [row[2] for row in deleted.rows] == ["deleted"] * 3
+    assert cli(re.search("(export .*?)`", deleted.err)[1], url=url).out == expected
+
+
 def test_an_encrypted_store_is_repaired_after_a_backup_and_a_restart(url, monkeypatch):
     cli("keyring init keys")
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
@@ -86,6 +96,7 @@ def test_every_type_is_read_from_before_the_whole_transaction(url):
     assert contents(Path("data/log")) == files
     saved = cli(["snapshot", "save", "old.fm", "--data", url, "--before", index])
     assert "committed" not in saved.err
+    assert "would replace" in cli("export map --backup old.fm -o ./old.fm", ExitCode.USAGE).err
     assert cli("export --all --backup old.fm").out == found.out
     for line, problem in [
         (f"ids --before {index}", "would issue IDs again"),
