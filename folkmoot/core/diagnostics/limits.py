@@ -61,7 +61,7 @@ def _quota(name: str, remedy: str) -> Limit:
 _DELETE = (
     "Delete obsolete resources (start with `folkmoot resource delete --prefix PREFIX --dry-run`)"
 )
-_CLOSE = "Close unused clients (`folkmoot status --sessions`, `folkmoot session end ID`)"
+_CLOSE = "Close unused clients or restart their programs (`folkmoot status --sessions` lists them)"
 _REVOKE = "Revoke unused leases (`folkmoot lease ls`, `folkmoot lease revoke NUMBER`)"
 _SHRINK = "Delete data (`folkmoot ls --sort size`)"
 
@@ -75,7 +75,8 @@ LIMITS = {
     "sessions": Limit(
         Scope.CLUSTER,
         "sessions",
-        f"{_CLOSE}. An address with many sessions cannot use the last quarter of "
+        f"{_CLOSE}. If a client has stopped, run `folkmoot session end ID`. "
+        "An address with many sessions cannot use the last quarter of "
         "limits.sessions_max. To raise that limit, restore a backup into a new cluster.",
         refused="new sessions",
     ),
@@ -91,13 +92,15 @@ LIMITS = {
     "rules": Limit(
         Scope.CLUSTER,
         "access rules",
-        "Replace similar rules with one pattern (`folkmoot access ls`, `folkmoot access remove`).",
+        "Replace similar rules with one pattern (`folkmoot access ls`, "
+        "`folkmoot access allow WHO WHAT ACTION`, `folkmoot access remove WHO WHAT`).",
         refused="new rules",
     ),
     "quotas": Limit(
         Scope.CLUSTER,
         "quota patterns",
-        "Replace similar quotas with one pattern (`folkmoot access ls`, `folkmoot access quota`).",
+        "Replace similar quotas with one pattern (`folkmoot access ls`, "
+        "`folkmoot access quota WHO`). The amount `none` removes a limit.",
         refused="new quota patterns",
     ),
     "unacknowledged": Limit(
@@ -133,7 +136,9 @@ LIMITS = {
     "server_certificate": Limit(
         Scope.SERVER,
         "server certificate or CA",
-        "Renew it; no restart is needed.",
+        "Run `folkmoot certs issue node NAME` with the same name and hosts as before, and replace "
+        "the server's files; no restart is needed. `folkmoot certs show PATH` shows the name, and "
+        "whether the CA expires first.",
         measure="certificate",
     ),
     "client_certificate": Limit(

@@ -137,8 +137,8 @@ BODIES: dict[int, tuple[tuple[type, ...], ...]] = {
 """The allowed field types of each frame whose body is a msgpack array. The fields are:
 
 HELLO            protocol version, role ("client" or "peer"), cluster ID (empty for any), node ID
-                 (0 for a client), and the client's name or {name, token}. A member sends its
-                 description instead (core/replica/membership/handshake.py).
+                 (0 for a client), and the client's name or {name, token[, renews]}. A member sends
+                 its description instead (core/replica/membership/handshake.py).
 WELCOME          protocol version, cluster ID, node ID, leader's node ID (0 if unknown), leader's
                  client address, and a dict. For a client, the dict has the server's limits and
                  "members", the other members' client addresses. For a member, it has "types" (the

@@ -78,10 +78,16 @@ class Places:
         return len(self._sessions) < self._sessions_max + RESERVED
 
     def lowest_limit(self) -> int:
-        """Return the total number of sessions at which the busiest origin is refused another."""
-        if any(map(self._has_many, self._origins)):
-            return self._sessions_max // 4 * 3
-        return self._sessions_max
+        """Return the total number of sessions at which the busiest origin is refused another.
+
+        Only warnings use this. So that they precede the refusal, an origin that is more than
+        halfway to having many sessions is assumed to open all further ones.
+        """
+        busiest = max((n for origin, n in self._origins.items() if origin != _ALL), default=0)
+        if 2 * busiest <= self._many:
+            return self._sessions_max
+        has_many_at = len(self._sessions) + self._many - busiest
+        return min(max(has_many_at, self._sessions_max // 4 * 3), self._sessions_max)
 
     def refusal(self, origin: str) -> str | None:
         """Return why this origin cannot open another session, or None if it can."""

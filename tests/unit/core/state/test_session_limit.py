@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.limits import usage_reading
 from folkmoot.core.state.access.policy import Policy, Rule
 from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.sessions import Session, SessionTable, decode_open, encode_open
@@ -141,3 +142,14 @@ def test_a_full_table_admits_a_few_operators(level, identity, admitted):
     log.restart()
     assert len(log.mux.sessions) == MOST + admitted
     assert come(log) == "limit_exceeded"
+
+
+@pytest.mark.parametrize("others", [0, 14, 15, 20, 30])
+def test_the_reported_limit_warns_before_an_address_is_refused(others: int) -> None:
+    log = table()
+    for number in range(others):
+        come(log, f"other {number}")
+    sessions, states = log.mux.sessions, []
+    while come(log, "leaking") is None:
+        states.append(usage_reading("", len(sessions), sessions.places.lowest_limit())["state"])
+    assert states[-4:] == ["near", "near", "near", "reached"]
