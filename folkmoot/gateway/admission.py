@@ -20,7 +20,13 @@ from folkmoot.gateway.streams import failed_stream
 _PROBES = ("/healthz", "/readyz", "/metrics")
 _FAIL_FAST_S = 0.5
 """How long a request with `Prefer: fail-fast` waits for a connection to the cluster."""
-_LISTS = {b"accept": b",", b"cookie": b";", b"if-match": b",", b"if-none-match": b","}
+_LISTS = {
+    b"accept": b",",
+    b"cookie": b";",
+    b"if-match": b",",
+    b"if-none-match": b",",
+    b"prefer": b",",
+}
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
 
 

@@ -172,7 +172,8 @@ async def test_heartbeats_and_cleanup(kind, monkeypatch):
 
 @pytest.mark.slow
 async def test_caller_can_ask_for_more_heartbeats():
-    request = "GET /v1/maps/x/events HTTP/1.1\nHost: localhost\nPrefer: fail-fast, heartbeat=1\n\n"
+    request = "GET /v1/maps/x/events HTTP/1.1\nHost: localhost\n"
+    request += "Prefer: heartbeat=1\nPrefer: fail-fast\n\n"
     async with running(limits=Limits(heartbeat_s=3600)) as api, api.raw(request) as reader:
         assert b"preference-applied: heartbeat=1\r" in await reader.readuntil(b": heartbeat\n\n")
 
