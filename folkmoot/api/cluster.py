@@ -867,7 +867,7 @@ class Cluster:
         The operations are sent when the block ends, unless it raises.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             An async context manager that yields the transaction.
@@ -1148,7 +1148,7 @@ class Cluster:
 
         Args:
             prefix: List only names that start with this string.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             One `ResourceInfo` for each resource.
@@ -1171,7 +1171,7 @@ class Cluster:
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the resource existed.
@@ -1222,7 +1222,7 @@ class Cluster:
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
@@ -1258,7 +1258,7 @@ class Cluster:
         Args:
             name: The resource's name.
             codec: `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` removes the record.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             UsageError: The resource does not exist, or has no choice of codec.
@@ -1327,7 +1327,7 @@ class Cluster:
         Args:
             offer: The string that `hand_over()` yielded.
             within: Seconds after which grants that you have not acquired are released.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The names of the resources. Empty if the offer has expired or was already used.
@@ -1342,7 +1342,7 @@ class Cluster:
         Args:
             ttl: Seconds until it expires unless it is renewed, from 0.1 s to 30 days.
             label: Text that identifies it in listings.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The lease. Pass it as `lease=`, and give its `id` to the process that continues.
@@ -1358,7 +1358,7 @@ class Cluster:
 
         Args:
             lease_id: The lease's `id`.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The lease.
@@ -1374,7 +1374,7 @@ class Cluster:
         """List the leases, oldest first. Under access rules, only an administrator sees all.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         return await list_leases(self._client, timeout)
 
@@ -1386,7 +1386,7 @@ class Cluster:
 
         Args:
             number: The lease's public number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the lease existed.
@@ -1397,7 +1397,7 @@ class Cluster:
         """Return the connected server's view of the cluster. Works without a leader.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         return await self._ask("status", timeout=timeout)
 
@@ -1408,7 +1408,7 @@ class Cluster:
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             An `Explanation`, which prints as a readable report.

@@ -154,7 +154,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
     In results with several values, one that cannot be decoded appears as an `Undecodable`.
 
-    Keys that are due together expire in batches: 200,000 take a second or two.
+    Keys that expire at the same time are removed in batches: 200,000 take a second or two.
 
     `expires_at` follows the leader's clock to about 0.1 s, and a clock change takes effect within
     three heartbeats. A time in the past expires the key immediately. A number below 1,000,000,000
@@ -163,13 +163,13 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
     Reads and writes of a specific key treat it as absent once its `expires_at` has passed.
     Listings, sizes, views, `MultiMap.get()` and a sorted map's ordered operations include it until
-    its batch is removed. That is noticeable if over 800 keys expire together, and the history
-    checker can report it as a violation.
+    its batch is removed. That is noticeable if over 800 keys expire together, and a consistency
+    check of recorded operations can report it as a violation.
 
-    A session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes can have 128
-    characters each, and 64 distinct lengths per session. `get_many()` and `delete_many()` take
-    1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can cause up to 50,000
-    watch events.
+    In each map, a session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes
+    can have 128 characters each, and 64 distinct lengths per session. `get_many()` and
+    `delete_many()` take 1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can
+    cause up to 50,000 watch events.
     """
 
     def as_dict(self) -> MapDict[V]:
@@ -210,8 +210,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             The revision of the change, which is the key's new version.
 
         Raises:
-            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
-                the key.
+            ConditionFailed: `if_version` does not match, or `owned` or `lease` is given and another
+                session or lease owns the key.
         """
         return self._run_method(
             lambda proxy: proxy.set(
@@ -345,7 +345,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
         Raises:
             TooLarge: The values do not fit in one request.
-            BadCommand: A session owns one of the keys.
+            BadCommand: A session or lease owns one of the keys.
         """
         return self._run(
             lambda: self._async.set_many(values, ttl=ttl, expires_at=expires_at, **options)
@@ -410,7 +410,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     def delete_many(self, keys: Iterable[str], **options: Unpack[WriteOptions]) -> int:
         """Delete several keys atomically, skipping those that are absent.
 
-        Watchers receive `Deleted` for each, or a `Resync` for more than 1,000.
+        Watchers receive `Deleted` for each key, or a `Resync` if the call deletes more than 1,000
+        keys or would cause more than 50,000 watch events.
 
         Args:
             keys: The keys to delete.
@@ -430,7 +431,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """Delete all keys with a prefix. Watchers receive `Deleted` for each.
 
         Keys are deleted in atomic batches of 1,000. If a later batch fails, the error reports how
-        many were deleted and its `applied` is `"maybe"`. Call again to finish.
+        many were deleted and its `applied` is `"maybe"`. Call again to finish. Watchers receive a
+        `Resync` instead for a batch that would cause more than 50,000 watch events.
 
         Args:
             prefix: Include only keys that start with this string.
@@ -447,7 +449,10 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         return self._run(lambda: self._async.delete_prefix(prefix, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> int:
-        """Delete all keys. Watchers receive `Deleted` for each, or a `Resync` for a large map.
+        """Delete all keys.
+
+        Watchers receive `Deleted` for each key, or a `Resync` above 1,000 keys, 256 KiB of keys and
+        values, or 50,000 watch events.
 
         Args:
             **options: Write options: `fence` and `timeout`.
@@ -526,8 +531,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Each retry follows a short random delay.
 
         `keep_unknown` applies at any depth. List elements are matched by content: they can be
-        added, removed and reordered, but editing one that has unknown fields raises `UsageError`.
-        Keep such records in a dict.
+        added, removed and reordered, but editing one that has unknown fields, or removing it while
+        adding another, raises `UsageError`. Keep such records in a dict.
 
         Args:
             key: The key.
@@ -546,7 +551,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             ConditionFailed: Every attempt conflicted with another writer.
             UsageError: The function returned a coroutine, or returned `None` for a mutable value
-                such as a list.
+                such as a list, or `modify()` was called in a transaction.
         """
         return modify_key(
             self,
@@ -616,7 +621,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     ) -> V:
         """Wait until a key exists, or has a given value.
 
-        Even a brief match counts, unless it falls in a gap for which a watch would get a `Resync`.
+        Even a brief match counts, unless the client misses its event, for example because its
+        session has expired. The wait then continues from the key's current value.
 
         Args:
             key: The key.
@@ -665,7 +671,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         history_bytes: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the history of a map or sorted map for all clients, until it is deleted.
+        """Set the history limits of a map or sorted map for all clients, until it is deleted.
 
         Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
 
@@ -673,8 +679,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         its key, its old and new values, and about 20 bytes.
 
         The history counts towards quotas, and is part of backups but not of exports. A map with a
-        history is never removed as idle. Each compaction copies it, which pauses a server for about
-        0.1 s at 64 MiB.
+        history is never removed as idle. Each log compaction copies the history, which pauses a
+        server for about 0.1 s at 64 MiB.
 
         `history_bytes` alone is an error, unless the map already has a history. `settings()`
         returns both limits.
@@ -682,7 +688,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Args:
             history: Number of recent changes to retain. 0 turns the history off.
             history_bytes: Maximum total size of those changes, with their old and new values.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(
             lambda: self._async.configure(
@@ -813,10 +819,9 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     ) -> dict[str, Entry[V]]:
         """Return each key's value, version and TTL, in key order.
 
-        The values and versions are those of a single revision. The TTLs are read along the way.
-
-        In a listing of several pages, the TTL is 0 for a key that has been deleted since that
-        revision.
+        The values and versions are those of a single revision. In a listing of several pages, the
+        TTLs are read at different times, and the TTL can be 0 for a key that has been deleted since
+        that revision.
 
         Args:
             prefix: Include only keys that start with this string.
@@ -886,10 +891,11 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
 
-        With `since`, the watch also starts with a `Resync` if the revision is in the future or
-        older than the map, if a restore may have discarded it because it follows the map's last
-        change in the backup, or if a bulk deletion caused a `Resync` for live watches. The history
-        retains a write whole or not at all.
+        With `since`, the watch starts with a `Resync` if that revision is in the future or predates
+        the map. It also does so if the cluster was restored from a backup, and the revision lies
+        between the map's last change in that backup and the restore. A bulk deletion that gave live
+        watches a `Resync` gives a replaying watch one too. The history retains a write whole or not
+        at all.
 
         Args:
             key: Watch only this key.
@@ -929,7 +935,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             prefix: Include only keys that start with this string.
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
@@ -968,13 +974,13 @@ class Lock(Watchable, Entered[_lock.Lock]):
     A lock allows 10,000 waiters, of which `describe()` lists the first 1,000. `lock_delay` can be
     at most 24 hours.
 
-    Deadlock detection misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for
-    another task or thread, a mutex that another thread of the process holds or awaits, or shrinking
-    a semaphore. The search stops after 1,000 tasks or threads, the first 1,000 waiters of a
-    resource, or about 40 resources with long queues.
+    Deadlock detection misses cycles that involve a grant held outside a `with` block,
+    `wait_any()`, a wait for another task or thread, a mutex that another thread of the process
+    holds or awaits, or shrinking a semaphore. The search stops after 1,000 tasks or threads, the
+    first 1,000 waiters of a resource, or about 40 resources with long queues.
 
-    On `shared://`, a cycle that mixes mutexes with other grants is found after half a second. Such
-    a wait lists a temporary lock named `folkmoot-wait/...`.
+    On `shared://`, a cycle that mixes mutexes with other grants is found after half a second.
+    During such a wait, listings show a temporary lock named `folkmoot-wait/...`.
     """
 
     def hold(
@@ -1040,7 +1046,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
             The grant, which carries the fencing token.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
@@ -1060,7 +1066,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
             The grant.
 
         Raises:
-            WouldBlock: The lock is not free, even if the caller is its holder.
+            WouldBlock: The lock is not free, even if the caller's session holds it. A lease that
+                already holds the lock gets its grant again instead.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         return obtain(
@@ -1079,7 +1086,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
         Args:
             token: Break the lock only if the holder has this fencing token. `None` matches any
                 holder, with a warning.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The old holder's token, or `None` if there was no holder.
@@ -1129,8 +1136,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
         Holders, waiters and a delay that is already running are not affected.
 
         Args:
-            lock_delay: Seconds between the loss of a holder and the next grant.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            lock_delay: Seconds between the expiry of a holder and the next grant.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(lambda: self._async.configure(lock_delay=lock_delay, timeout=timeout))
 
@@ -1176,12 +1183,13 @@ class Lock(Watchable, Entered[_lock.Lock]):
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
             add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
             BadCommand: `add` is true, and a server runs a release that lacks it.
+            UsageError: `ttl` is not positive, or the grant belongs to a lease or another resource.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
@@ -1303,15 +1311,16 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
-            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
+            keep_place: With `lease` and `request_key`, stay in the queue after a timeout, for the
+                next call.
 
         Returns:
             The grant.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
-            LimitExceeded: The lock has too many waiters.
+            LimitExceeded: The lock has too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -1351,9 +1360,9 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             The grant.
 
         Raises:
-            LockTimeout: The timeout expired. The request is withdrawn.
+            LockTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is set.
             UsageError: The call is inside a block that holds this lock.
-            LimitExceeded: The lock has too many waiters.
+            LimitExceeded: The lock has too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -1377,7 +1386,7 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant has ended.
@@ -1392,7 +1401,7 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             token: The grant's fencing token.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the grant existed.
@@ -1454,12 +1463,13 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
             add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
             BadCommand: `add` is true, and a server runs a release that lacks it.
+            UsageError: `ttl` is not positive, or the grant belongs to a lease or another resource.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
@@ -1551,15 +1561,17 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
-            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
+            keep_place: With `lease` and `request_key`, stay in the queue after a timeout, for the
+                next call.
 
         Returns:
             One grant for all the permits.
 
         Raises:
-            SemaphoreTimeout: The timeout expired. The request is withdrawn.
+            SemaphoreTimeout: The timeout expired. The request is withdrawn, unless `keep_place` is
+                set.
             SemaphoreLost: `resize()` reduced the size below `permits` during the wait.
-            LimitExceeded: `permits` exceeds the size, or there are too many waiters.
+            LimitExceeded: `permits` exceeds the size, or there are too many holders or waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
@@ -1591,7 +1603,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             One grant for all the permits.
 
         Raises:
-            WouldBlock: The permits are not available.
+            WouldBlock: Too few permits are free, or other requests are waiting.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         return obtain(
@@ -1612,7 +1624,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             A grant whose `part` is the number of permits acquired.
 
         Raises:
-            WouldBlock: No permit is available.
+            WouldBlock: No permit is free, or other requests are waiting.
         """
         return obtain(self._cluster, Grant, lambda: self._async.drain(lease=async_lease(lease)))
 
@@ -1622,7 +1634,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             permits: Number of permits to keep, at least 1.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant has ended.
@@ -1636,7 +1648,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
 
         Args:
             permits: The new size, at least 1.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(lambda: self._async.configure(permits=permits, timeout=timeout))
 
@@ -1658,7 +1670,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
 
         Args:
             permits: The new size. With 0, no further permits are granted.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The previous size.
@@ -1691,12 +1703,13 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
             add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
             BadCommand: `add` is true, and a server runs a release that lacks it.
+            UsageError: `ttl` is not positive, or the grant belongs to a lease or another resource.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
@@ -1708,7 +1721,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
 
         Args:
             token: The grant's fencing token.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the grant existed.
@@ -1765,7 +1778,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
     `describe()` before you retry.
 
     An election allows 10,000 waiting candidates and 4 MB of candidate data, counting 400 bytes plus
-    the value for each. `describe()` lists the first 1,000.
+    the value for each. `describe()` lists the first 1,000, or fewer if their values exceed 256 KiB.
     """
 
     def lead(
@@ -1781,9 +1794,10 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
         is lost, the grant's `lost` event is set.
 
-        `LeadershipLost.cause` is `"expired"`, `"evicted"`, `"transferred"`, `"resigned"`,
-        `"handed over"`, `"deleted"` or `"closed"`. A candidate that is still waiting gets
-        `ResourceDeleted` if the election is deleted, and `SessionClosed` if the client is closed.
+        `LeadershipLost.cause` gives the reason, such as `"expired"`, `"evicted"`, `"transferred"`,
+        `"resigned"`, `"handed over"`, `"deleted"` or `"closed"`, or `"revoked"` if the lease was
+        revoked. A candidate that is still waiting gets `ResourceDeleted` if the election is
+        deleted, and `SessionClosed` if the client is closed.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
@@ -1831,7 +1845,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
             The leadership term.
 
         Raises:
-            ElectionTimeout: The timeout expired. The candidate is withdrawn.
+            ElectionTimeout: The timeout expired. The candidate is withdrawn, unless `keep_place` is
+                set.
             LeadershipLost: The candidate was evicted or resigned while waiting.
             UsageError: The call is inside a block that leads this election.
             Unavailable: `timeout` is 0 and no server responded.
@@ -1902,8 +1917,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         If `on_elected` returns, the candidate remains the leader. After an exception, it rejoins
         with a delay that doubles from 1 to 30 seconds. `sys.exit()` ends the campaign.
 
-        After a resignation, transfer or close, the successor is elected only when both functions
-        have returned.
+        After a resignation, transfer or close, the successor is elected only when `on_elected` and
+        `on_lost` have returned.
 
         With `lease=`, the leadership lasts as long as the lease. If the process crashes, or closes
         its cluster without closing the campaign, a new campaign with the same lease continues the
@@ -1957,12 +1972,13 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         """Withdraw this client's candidates, whether leading or waiting.
 
         Each affected thread gets `LeadershipLost` with the cause `"resigned"`. The next leader is
-        elected once the old leader's block has exited, which can be after this call returns.
+        elected once the old leader's block has exited, which can be after this call returns. To end
+        a leadership that belongs to a lease, use `term.resign()` instead.
 
         Args:
             candidate: The candidate or its number. Omit it to withdraw all of this client's
                 candidates. `None` does the same, with a warning.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The number of candidates withdrawn.
@@ -1976,7 +1992,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The revision of the change.
@@ -1991,7 +2007,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `False` if the candidate is not waiting, otherwise `True`.
@@ -2008,7 +2024,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `False` if the candidate is not waiting, otherwise `True`.
@@ -2021,11 +2037,11 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         """Remove a leader or waiting candidate immediately.
 
         An evicted leader keeps running until it is notified, so it can overlap with its successor;
-        only fencing protects against that. Watchers receive `Vacant`.
+        only fencing protects against that. If a leader is evicted, watchers receive `Vacant`.
 
         Args:
             candidate: The candidate or its number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the candidate existed.
@@ -2096,7 +2112,8 @@ class Counter(Watchable, Proxy[_counter.Counter]):
     and unused.
 
     A counter allows 10,000 waiters, and 100 distinct ranges that have both `at_least` and
-    `at_most`.
+    `at_most`. Ranges of a single value, or that reach one of the counter's bounds, do not count
+    towards the 100.
     """
 
     @property
@@ -2195,7 +2212,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
 
         Raises:
             OperationTimeout: The timeout expired.
-            OutOfBounds: The counter can never have such a value.
+            OutOfBounds: No value within the counter's current bounds is in the range.
             UsageError: Neither bound was given.
         """
         return self._run(
@@ -2230,7 +2247,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
 
         Args:
             bounds: The lowest and highest value. `None` removes one bound, or both.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             OutOfBounds: The current value is outside the new bounds. Nothing changes.
@@ -2360,8 +2377,9 @@ class Barrier(Watchable, Proxy[_barrier.Barrier]):
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting thread is one party.
 
-    A crashed party counts until its session expires. A round can complete in that interval, even
-    with the party's own restarted process, and then no live party has its position.
+    A crashed party counts until its session expires. A round can complete in that interval, and may
+    count both the crashed process and its replacement. No live party then has the crashed party's
+    arrival position.
 
     A barrier allows 10,000 waiters.
     """
@@ -2594,7 +2612,8 @@ class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
             ConditionFailed: On entry, the name is still in use after `timeout`.
             OperationTimeout: The request could not be sent within a nonzero `timeout`, or within
                 a second if that is longer.
-            OutcomeUnknown: It was sent but not answered in that time. It is withdrawn.
+            OutcomeUnknown: The request was sent but not answered in that time. It is withdrawn,
+                except by `obtain()` with a lease.
         """
         return Membership(
             self._cluster,
@@ -2616,7 +2635,8 @@ class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
         When a member joins or leaves, its share moves, along with some other keys to keep the
         balance.
 
-        With 64 keys per member, up to 1.5 shares move. With two keys per member, several can move.
+        A share is one member's set of keys. With 64 keys per member, such a change moves up to
+        about 1.5 shares. With two keys per member, it can move several shares.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.
@@ -2690,6 +2710,8 @@ class IdGenerator(Proxy[_id_generator.IdGenerator]):
 
     def next(self, **options: Unpack[WriteOptions]) -> int:
         """Return the next ID, reserving a new block if necessary.
+
+        `fence` is checked only when a block is reserved, and not for an ID from the cached block.
 
         Args:
             **options: Write options: `fence` and `timeout`.
@@ -2772,7 +2794,7 @@ class List(Watchable, Proxy[_list.List[V]], Generic[V]):
         return self._run(lambda: self._async.extend(values, **options))
 
     def insert(self, at: int, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Insert a value before an index.
+        """Insert a value before an index, or at the nearest end if the index is out of range.
 
         Args:
             at: The index. Negative values count from the end.
@@ -2928,7 +2950,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
     usually add a field with a default. But `contains()`, `remove()` and `put()` no longer match
     older values if you change a default, remove a field, add a `Literal` field, or add one whose
     factory returns anything but an empty list, set or dict. After such a change, delete the key and
-    add its values again.
+    add its values again. The digest of a pydantic model includes its defaults, so any new field is
+    such a change.
 
     The limits of `Map` apply, so a session or lease can own 10,000 values.
     """
@@ -3194,8 +3217,10 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     ) -> Guarded[Task[V]]:
         """Process the next job in a `with` block.
 
-        The job is acknowledged if the block succeeds. If the block raises, the job fails as with
-        `Task.fail()`. If the session is lost, the grant's `lost` event is set.
+        The job is acknowledged if the block succeeds. If the block raises an `Exception`, the job
+        fails as with `Task.fail()`. If your program cancels or interrupts the block, the job is put
+        back without using an attempt. If the session is lost, the grant's `lost` event is set, and
+        that normally uses an attempt.
 
         Args:
             timeout: Seconds to wait for a job. `None` means no limit.
@@ -3222,8 +3247,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         """Process jobs one at a time, forever. Prefer `worker()`, which can be closed.
 
         Each job is handled as in `take()`. The loop resumes after session expiry, an outage or a
-        full disk. An undecodable job is passed to the function, and becomes a dead letter unless
-        the function calls `task.release()`.
+        full disk. An undecodable job is passed to the function, and becomes a dead letter if the
+        function returns without acknowledging, failing or putting it back.
 
         Args:
             function: Called with each `Task`. An exception fails the job.
@@ -3250,12 +3275,12 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         reaching the function.
 
         After `ttl` or `grace`, the function is told to stop, as under any lost grant. The job is
-        given away when the function ends, or after 10 seconds. A function that still runs then is
-        fenced off, and may overlap the next attempt. Up to 32 such calls do not count against
-        `concurrency`. Further ones do, until they return.
+        failed or put back when the function ends, or after 10 seconds. A function that still runs
+        then may overlap the next attempt, but its writes with `fence=task` are rejected. Up to 32
+        such calls do not count against `concurrency`. Further ones do, until they return.
 
-        A job that was lost with its worker twice in a row, or just before its last attempt, runs
-        alone in its process. If it crashes the process again, no other job loses an attempt.
+        A job that was lost with its worker 2 to 10 times in a row, or just before its last attempt,
+        runs alone in its process. If it crashes the process again, no other job loses an attempt.
 
         Args:
             function: Called with each `Task`.
@@ -3280,7 +3305,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         """Take the next job without guarding a block.
 
         Prefer `take()`. This job stays in progress until you call `release()`, `fail()` or
-        `put_back()`, or the session ends.
+        `put_back()`, or the session or lease that holds it ends.
 
         Args:
             timeout: Seconds to wait for a job. `None` means no limit.
@@ -3413,7 +3438,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Args:
             size: Maximum number of jobs. `None` keeps the current limit.
             attempts: Maximum deliveries per job. `None` keeps the current limit.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(lambda: self._async.limit(size=size, attempts=attempts, timeout=timeout))
 
@@ -3435,7 +3460,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             attempts: Maximum deliveries per job, or 0 for no limit.
             dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
                 number, each new one deletes the oldest. Needs feature level 6.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(
             lambda: self._async.configure(
@@ -3495,8 +3520,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         The job, or the next one with its key, can start before that worker has stopped. Only
         `fence=task` then protects shared data.
 
-        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, revoking
-        a job ends the rollback to releases before 0.7.0.
+        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, the
+        servers can no longer be rolled back to a release before 0.7.0 once a job has been revoked.
 
         Args:
             job: A result of `running()`, to revoke only that attempt, or a job's ID.
@@ -3573,16 +3598,16 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Queued waiters are served, and used permits are replenished, at the new rate. If that is
-        lower, up to 1,000 waiters keep their times so that accepted timeouts hold. Omitted settings
-        stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. If the rate or
+        burst is lowered, up to 1,000 waiters are still served at the old rate, so that those with a
+        timeout get their permits in time. Omitted settings stay as they are.
 
         Args:
             rate: Number of permits per period. A fraction also needs `per`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. If omitted, a burst that equals
                 the old rate becomes the new rate.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(lambda: self._async.configure(rate=rate, per=per, burst=burst, timeout=timeout))
 
@@ -3618,8 +3643,9 @@ class Schedule(Proxy[_schedule.Schedule]):
     If a process fails before it starts the job, another runs it. The occurrence can be lost if the
     call is interrupted, or its session expires, while it records the start.
 
-    If the clients' clocks differ, the fastest decides. If one was far ahead, nothing runs until
-    that time or until you call `forget()`.
+    If the clients' clocks differ, the clock that is furthest ahead triggers each occurrence. If a
+    wrong clock has fired an occurrence far in the future, nothing runs until that time has passed
+    or you call `forget()`.
     """
 
     @property
@@ -3677,8 +3703,8 @@ class Schedule(Proxy[_schedule.Schedule]):
         function ends only that occurrence.
 
         After `ttl` or `grace`, the function is told to stop, as under any lost grant. The
-        occurrence is logged, and is not run again. A function that still runs 10 seconds later is
-        fenced off, and may overlap the next occurrence.
+        occurrence is logged, and is not run again. A function that still runs 10 seconds later may
+        overlap the next occurrence, but writes that are fenced with its `Firing` are rejected.
 
         Args:
             function: Called with a `Firing` for each occurrence that this process wins.
@@ -3742,12 +3768,13 @@ class Schedule(Proxy[_schedule.Schedule]):
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
             add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
             BadCommand: `add` is true, and a server runs a release that lacks it.
+            UsageError: `ttl` is not positive, or the grant belongs to a lease or another resource.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
@@ -3788,7 +3815,8 @@ class Registry(Watchable, Proxy[_registry.Registry]):
             service: The service name.
             address: The address at which clients reach the instance.
             metadata: Additional data, such as a version or zone.
-            timeout: Seconds that entering waits for the response. `None` means no limit.
+            timeout: Seconds that entering waits for the response. `None` uses
+                `client.operation_timeout_s`.
             lease: Register for this lease instead of the session. The same lease, service and
                 address identify the same instance in any process.
 
@@ -3818,9 +3846,10 @@ class Registry(Watchable, Proxy[_registry.Registry]):
         return self._run(lambda: self._async.instances(service, unhealthy=unhealthy, **options))
 
     def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Choose a healthy instance by round robin, starting at a random one for each object.
+        """Choose a healthy instance by round robin. Each registry object starts at a random one.
 
-        On one registry object, this takes constant time while the service is unchanged.
+        Repeated calls on one registry object use a cache, and take constant time while the
+        service's instances are unchanged.
 
         Args:
             service: The service name.
@@ -3936,8 +3965,8 @@ class Set(Watchable, Proxy[_set.Set]):
     ) -> bool:
         """Add an element. An existing element keeps its TTL and owner.
 
-        If two sessions add the same owned element, it is removed when the session that added it
-        first ends.
+        If two sessions add the same owned element, the first of them owns it, so it is removed when
+        that session ends.
 
         Args:
             element: The element.
@@ -3972,7 +4001,7 @@ class Set(Watchable, Proxy[_set.Set]):
             **options: Write options: `fence` and `timeout`.
 
         Raises:
-            BadCommand: A session owns one of the elements. Use `add()` for it.
+            BadCommand: A session or lease owns one of the elements. Use `add()` for it.
             TooLarge: The elements do not fit in one request.
         """
         self._run(lambda: self._async.add_many(elements, **options))
@@ -4112,7 +4141,7 @@ class Set(Watchable, Proxy[_set.Set]):
             prefix: Include only elements that start with this string.
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
@@ -4264,8 +4293,8 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
     ) -> bool:
         """Create a node if it does not exist. Watchers receive `Changed`.
 
-        Creating parents is not atomic. If a later step fails, they remain and the error's `applied`
-        is `"maybe"`.
+        `parents=True` is not atomic, and is not allowed in a transaction. If a later step fails,
+        the parents created so far remain and the error's `applied` is `"maybe"`.
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
@@ -4305,7 +4334,7 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether the node exists.
+            Whether the node exists. With `if_version`, a missing node raises instead.
 
         Raises:
             ConditionFailed: `if_version` does not match.
@@ -4324,7 +4353,7 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
-            recursive: Also delete its descendants.
+            recursive: Also delete its descendants. More than 1,000 raise `LimitExceeded`.
             if_version: The version that the node must have. Not allowed with `recursive`.
             **options: Write options: `fence` and `timeout`.
 
@@ -4499,8 +4528,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
             The revision of the change, which is the new version.
 
         Raises:
-            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
-                the value.
+            ConditionFailed: `if_version` does not match, or `owned` or `lease` is given and another
+                session or lease owns the value.
         """
         return self._run_method(
             lambda proxy: proxy.set(
@@ -4551,7 +4580,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         return self._run_method(lambda proxy: proxy.create(value, **options))
 
     def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Compare and swap the value. See `Map.replace()` for how values are compared.
+        """Compare and swap the value. See `Codec` for how values are compared.
 
         Args:
             value: The new value.
@@ -4681,7 +4710,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Args:
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
-            timeout: Seconds allowed for the initial load. `None` means no limit.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
@@ -4832,7 +4861,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
 
         Args:
             name: The cursor's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the cursor existed.
@@ -4844,7 +4873,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         return self._run(lambda: self._async.delete_cursor(name, timeout=timeout))
 
     def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
-        """Return `(session ID, client name)` for each subscribed session.
+        """Return `(session ID, client name)` for each subscribed session, up to 1,000.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -4870,8 +4899,8 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
     ) -> None:
         """Change the retention for all clients, until the topic is deleted.
 
-        Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
-        messages against `count`, as usual. Omitted settings stay as they are.
+        Messages beyond the new limits are dropped, oldest first. As usual, messages that a cursor
+        has not acknowledged are kept even beyond `count`. Omitted settings stay as they are.
 
         The servers drop 2,000 messages at a time.
 
@@ -4879,7 +4908,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
             count: Number of recent messages to retain.
             bytes: Maximum total size of the retained messages.
             age: Maximum age in seconds. `None` removes the age limit.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._run(lambda: self._async.configure(count=count, bytes=bytes, age=age, timeout=timeout))
 
@@ -5321,7 +5350,8 @@ class Cluster(ClusterWithMutexes):
     ) -> Schedule:
         """Return the named schedule.
 
-        All processes that run it must use the same timing. `describe()` needs none.
+        All processes that run it must use the same timing. To call only `describe()` or `forget()`,
+        omit both `cron` and `every`.
 
         Args:
             name: The resource's name.
@@ -5387,8 +5417,8 @@ class Cluster(ClusterWithMutexes):
         The call holds the free locks while it waits for the rest. With `timeout=0` it acquires
         nothing unless all are free.
 
-        If the process has taken over some of the locks, `locks` releases them first when keeping
-        them would put it ahead of earlier waiters.
+        If the process has received some of the locks through `take_over()`, `locks` releases them
+        first when keeping them would put it ahead of earlier waiters.
 
         Args:
             *names: The names of the locks.
@@ -5426,7 +5456,7 @@ class Cluster(ClusterWithMutexes):
         The operations are sent when the block ends, unless it raises.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             A context manager that yields the transaction.
@@ -5505,9 +5535,9 @@ class Cluster(ClusterWithMutexes):
     ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        Calls run one at a time across all processes. If the lock is lost, the call raises
-        `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
-        only once per occurrence, use `schedule()`.
+        Calls run one at a time across all processes, or with `key`, one at a time for each key. If
+        the lock is lost, the call raises `LockLost`. A coroutine stops at once, but a blocking
+        function runs to its end. To run a job only once per occurrence, use `schedule()`.
 
         As with the `run` methods, the work counts as finished when the function returns, so wait
         for anything that you submit to a pool. Braces have a meaning only in `key`, not in the
@@ -5612,7 +5642,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             prefix: List only names that start with this string.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             One `ResourceInfo` for each resource.
@@ -5627,7 +5657,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the resource existed.
@@ -5666,7 +5696,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
@@ -5699,7 +5729,7 @@ class Cluster(ClusterWithMutexes):
         Args:
             name: The resource's name.
             codec: `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` removes the record.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             UsageError: The resource does not exist, or has no choice of codec.
@@ -5768,7 +5798,7 @@ class Cluster(ClusterWithMutexes):
         Args:
             offer: The string that `hand_over()` yielded.
             within: Seconds after which grants that you have not acquired are released.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The names of the resources. Empty if the offer has expired or was already used.
@@ -5781,7 +5811,7 @@ class Cluster(ClusterWithMutexes):
         Args:
             ttl: Seconds until it expires unless it is renewed, from 0.1 s to 30 days.
             label: Text that identifies it in listings.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The lease. Pass it as `lease=`, and give its `id` to the process that continues.
@@ -5797,7 +5827,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             lease_id: The lease's `id`.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The lease.
@@ -5813,7 +5843,7 @@ class Cluster(ClusterWithMutexes):
         """List the leases, oldest first. Under access rules, only an administrator sees all.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         return self.run(lambda: self.session().cluster.leases(timeout=timeout))
 
@@ -5825,7 +5855,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             number: The lease's public number.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the lease existed.
@@ -5838,7 +5868,7 @@ class Cluster(ClusterWithMutexes):
         """Return the connected server's view of the cluster. Works without a leader.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         return self.run(lambda: self.session().cluster.status(timeout=timeout))
 
@@ -5849,7 +5879,7 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             name: The resource's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             An `Explanation`, which prints as a readable report.

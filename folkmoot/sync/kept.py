@@ -107,7 +107,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
 
         Args:
             value: The new value.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._cluster.run(lambda: self._async.update(value, timeout=timeout))
 
@@ -147,7 +147,7 @@ class Registration(Kept[registry.Registration]):
 
         Args:
             value: The new value.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._cluster.run(lambda: self._async.update(value, timeout=timeout))
 
@@ -156,7 +156,7 @@ class Registration(Kept[registry.Registration]):
 
         Args:
             metadata: The new metadata.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._cluster.run(lambda: self._async.set_metadata(metadata, timeout=timeout))
 
@@ -165,6 +165,6 @@ class Registration(Kept[registry.Registration]):
 
         Args:
             is_healthy: Whether clients should use this instance.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._cluster.run(lambda: self._async.set_healthy(is_healthy, timeout=timeout))

@@ -155,7 +155,7 @@ class Lease:
 
         Args:
             ttl: Seconds from now, for this renewal only. The default is the lease's TTL.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Raises:
             LeaseLost: The lease has expired or was revoked.
@@ -168,7 +168,7 @@ class Lease:
         Code that still runs under one of its grants is not waited for.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
 
         async def revoke() -> None:

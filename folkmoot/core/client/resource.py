@@ -228,7 +228,7 @@ class Call(Awaited, Command, Generic[R]):
         """Wait for the result. Cancellation or a timeout withdraws the command if it is unsent.
 
         Args:
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The command's result.
@@ -518,7 +518,7 @@ class ResourceHandle:
         Args:
             operation: The machine's method, or its name.
             *args: The operation's arguments, as plain data.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
             fence: A grant that must still be held when the command is applied.
             lease: Act for this lease: the machine sees its number as `context.session`.
 
@@ -628,7 +628,7 @@ class ResourceHandle:
             *args: The operation's arguments, as plain data.
             consistency: The consistency level.
             at_least: The oldest revision that the result may reflect.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The result and the log index at which it was evaluated.

@@ -524,7 +524,7 @@ class Queue(QueueOperator[V], Generic[V]):
         Args:
             size: Maximum number of jobs. `None` keeps the current limit.
             attempts: Maximum deliveries per job. `None` keeps the current limit.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         config = self.configuration(size, attempts)
         await self._write(
@@ -549,7 +549,7 @@ class Queue(QueueOperator[V], Generic[V]):
             attempts: Maximum deliveries per job, or 0 for no limit.
             dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
                 number, each new one deletes the oldest. Needs feature level 6.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         changes = self.configuration(size, attempts, dead_letters)
         await write_settings(self._resource, changes, timeout)

@@ -314,7 +314,7 @@ class Topic(Proxy, Generic[V]):
 
         Args:
             name: The cursor's name.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             Whether the cursor existed.
@@ -368,7 +368,7 @@ class Topic(Proxy, Generic[V]):
             count: Number of recent messages to retain.
             bytes: Maximum total size of the retained messages.
             age: Maximum age in seconds. `None` removes the age limit.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         config = self.configuration(count=count, bytes=bytes, age=None if age is ... else age)
         changes = {**config, "age_ms": None} if age is None else config

@@ -330,7 +330,7 @@ class Term(Grant, Generic[V]):
 
         Args:
             value: The value that other clients see for the leader.
-            timeout: Seconds to wait for the response. `None` means no limit.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The revision of the change.
