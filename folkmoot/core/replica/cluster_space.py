@@ -239,7 +239,7 @@ class ClusterSpace:
         """
         state = self._local.raft.state
         if state.role is Role.LEADER:
-            return self._enforced_shortage
+            return None if self.own_shortage is None else self._enforced_shortage
         sender, term, shortage = self._heard
         is_current = now < self._heard_until and sender == state.leader and term == state.term
         return shortage if is_current else None
