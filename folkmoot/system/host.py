@@ -9,6 +9,9 @@ from pathlib import Path
 
 from folkmoot.system.free_memory import FreeMemory
 
+HAS_FIXED_MEMORY = sys.platform == "linux"
+"""Whether free memory is a real limit. Other systems grow their swap space on demand."""
+
 
 def usage() -> dict[str, float | None]:
     """Describe the host and this process. What the system does not report is None."""

@@ -82,7 +82,7 @@ def memory_use() -> tuple[int, int] | None:
     Returns None except on Linux, because other systems grow their swap space on demand.
     """
     try:
-        usage = host.usage() if sys.platform == "linux" else {}
+        usage = host.usage() if host.HAS_FIXED_MEMORY else {}
     except (ImportError, OSError):  # no descriptor is free, which must not stop the server
         return None
     used, free = usage.get("resident_bytes"), usage.get("memory_free_bytes")
