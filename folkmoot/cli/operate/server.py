@@ -29,6 +29,8 @@ from folkmoot.system import interrupts, processes, systemd
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
+    from anyio.abc import TaskStatus
+
     from folkmoot.cli.common.blocked_output import OutputThread
     from folkmoot.core.config import NodeConfig
     from folkmoot.core.state.machine import Machine
@@ -370,9 +372,10 @@ async def serve(
     try:
         async with _shown(node), node, anyio.create_task_group() as tasks:
             set_aside()
+            # A supervisor may send a signal as soon as the start is announced.
+            await tasks.start(_stop_on_signal, node, outputs)
             _log_start(node)
             tasks.start_soon(keep_giving_back)
-            tasks.start_soon(_stop_on_signal, node, outputs)
             tasks.start_soon(_report_changes, node)
             await node.wait_stopped()
             tasks.cancel_scope.cancel()
@@ -440,13 +443,16 @@ async def _draw(node: Node) -> None:
         bars.close()
 
 
-async def _stop_on_signal(node: Node, outputs: Sequence[OutputThread]) -> None:
+async def _stop_on_signal(
+    node: Node, outputs: Sequence[OutputThread], *, task_status: TaskStatus[None]
+) -> None:
     import anyio
 
     from folkmoot.cli.common.blocked_output import flush_log_handlers
     from folkmoot.cli.common.signals import TO_STOP, receiving
 
     with receiving(TO_STOP) as signals:
+        task_status.started()
         stopping = False
         async with anyio.create_task_group() as tasks:
             async for number in signals:
