@@ -18,6 +18,7 @@ def site(monkeypatch):
 @pytest.mark.parametrize(
     "dead_backend", ["closes", pytest.param("refuses", marks=pytest.mark.slow)]
 )
+@pytest.mark.rotating
 def test_no_lock_is_lost_in_20_leader_kills_behind_a_balancer(site, dead_backend):
     site.is_firewalled, site.dead_backend = True, dead_backend
 
@@ -41,6 +42,7 @@ def test_no_lock_is_lost_in_20_leader_kills_behind_a_balancer(site, dead_backend
         pytest.param("folkmoot://node-1", 6, 0.001, marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.rotating
 def test_no_lock_is_lost_in_a_rolling_restart_to_new_addresses(site, url, lag_s, lookup_s):
     """Each server stops as soon as the previous one is ready, as with minReadySeconds: 0."""
 

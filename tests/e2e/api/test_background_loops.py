@@ -345,6 +345,7 @@ ENDINGS = closed, handed_over, replaced, revoked, crashed, server_failed
 
 @pytest.mark.parametrize("fault", [*ENDINGS, None, Overloaded, PermissionDenied])
 @pytest.mark.parametrize(("start", "api"), LOOPS)
+@pytest.mark.rotating
 def test_a_loop_recovers_or_ends_visibly(start, api, fault, monkeypatch, request, caplog):
     rig = Rig(api, monkeypatch, request.addfinalizer)
     subject = start(rig)

@@ -99,6 +99,7 @@ def as_if_killed(monkeypatch):
 
 @pytest.mark.parametrize("machines", [[], [Shelf]], ids=["built-in", "custom"])
 @pytest.mark.parametrize("end", ["closed", "killed"])
+@pytest.mark.rotating
 def test_the_log_of_short_scripts_is_bounded(data, machines, end, monkeypatch):
     monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
     for _ in range(12):

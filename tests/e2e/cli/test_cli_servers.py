@@ -313,6 +313,7 @@ AT_IMPORT = {
 
 
 @pytest.mark.parametrize("at_import", AT_IMPORT.values(), ids=list(AT_IMPORT))
+@pytest.mark.rotating
 def test_a_server_goes_on_while_nobody_reads_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_import: str
 ) -> None:

@@ -164,6 +164,7 @@ def test_the_shell_example_loses_no_update_when_leader_and_gateway_die():
 
 
 @pytest.mark.timeout(180)
+@pytest.mark.rotating
 def test_schemathesis(tmp_path):
     here = Path(__file__).parent
     with process("memory://") as (_, http):

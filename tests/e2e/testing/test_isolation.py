@@ -193,6 +193,7 @@ def test_a_required_url_names_the_setting(tmp_path):
 
 
 @pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+@pytest.mark.rotating
 def test_pools_are_isolated_and_any_cluster_name_is_accepted(tmp_path, monkeypatch, method):
     monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")
     files = {"app.py": POOL_APP, "test_app.py": f"METHOD = {method!r}{POOL_TESTS}"}

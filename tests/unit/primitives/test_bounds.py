@@ -200,6 +200,7 @@ def full(kind: type[Machine], count: int) -> Harness:
 
 
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)
+@pytest.mark.rotating
 def test_a_command_that_changes_nothing_costs_the_same_however_many_wait(
     kind: type[Machine],
 ) -> None:

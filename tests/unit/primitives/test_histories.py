@@ -49,6 +49,7 @@ def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operati
 
 
 @pytest.mark.parametrize(("machine", "config"), CASES)
+@pytest.mark.rotating
 def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str, Any]) -> None:
     operations = with_queries(machine)
     for seed in range(scaled(1, 3)):
@@ -56,6 +57,7 @@ def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str
 
 
 @pytest.mark.parametrize(("machine", "config"), CASES)
+@pytest.mark.rotating
 def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) -> None:
     """Reproduces an election that could not be restored with as many filters as it had taken."""
     operations = with_queries(machine)
@@ -73,6 +75,7 @@ def takes_requests(machine: type[Machine]) -> bool:
 @pytest.mark.parametrize(
     ("machine", "config"), [one for one in CASES if takes_requests(one.values[0])]
 )
+@pytest.mark.rotating
 def test_so_it_is_where_requests_are_some_of_several(
     machine: type[Machine], config: dict[str, Any]
 ) -> None:

@@ -171,6 +171,7 @@ async def _use(cluster: folkmoot.Cluster, kind: str, name: str) -> None:
 @pytest.mark.parametrize(
     "kind", ["lock", "locks", "semaphore", "election", "barrier", "double_barrier", "group"]
 )
+@pytest.mark.rotating
 def test_first_uses_that_are_cancelled_amid_deletions_leave_nothing_owned(kind: str) -> None:
     """A first use goes by name and may make the resource anew; its withdrawal goes by the id."""
     random = Random(kind)

@@ -26,6 +26,7 @@ async def count(times: int, pause_s: float = 1.0) -> int:
         return await cluster.counter("n").get()
 
 
+@pytest.mark.rotating
 def test_nothing_is_counted_twice_or_lost_whatever_happens() -> None:
     async def test(simulation: Simulation) -> tuple[float, list[str]]:
         counting = [simulation.start(count, 10, name=f"p{n}") for n in range(3)]

@@ -25,6 +25,7 @@ def doubted(kind: type[Machine]) -> type[Machine]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", PROVEN, ids=[kind.type_name for kind in PROVEN])
+@pytest.mark.rotating
 def test_a_proven_machine_supersedes_only_what_it_owns(
     kind: type[Machine], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -74,6 +74,7 @@ def test_only_a_plain_disk_shows_what_was_planted(keyring: Keyring) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_a_flipped_bit_in_every_byte_is_found() -> None:
     files, compactor, _ = filled(OLD)
     compactor.write()

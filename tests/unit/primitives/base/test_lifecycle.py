@@ -122,6 +122,7 @@ async def assert_nothing_left(cluster, other):
 
 @pytest.mark.parametrize("mishap", ERRORS)
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.rotating
 def test_nothing_is_left_at_any_moment(kind, mishap):
     async def trial(cluster, other, moment):
         name, timeout = f"r{moment}", moment if mishap == "timeout" else None

@@ -32,6 +32,7 @@ async def callers(passed, count, *, every=0.0, patience=math.inf, burst=1):
 @pytest.mark.parametrize(
     ("clients", "every", "burst"), [(1, 0.05, 10), (1, 0.015, 1), (4, 0.1, 1), (23, 1.01, 1)]
 )
+@pytest.mark.rotating
 def test_cancelled_waiters_cost_no_permits(clients, every, burst):
     passed = []
     program = partial(callers, passed, int(7 / every), every=every, patience=1, burst=burst)

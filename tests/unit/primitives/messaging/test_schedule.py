@@ -285,6 +285,7 @@ def test_a_worker_gives_an_occurrence_its_grace_or_logs_it(closes, grace, caplog
         ({"ttl": 5}, -70, [60, 120]),
     ],
 )
+@pytest.mark.rotating
 def test_two_workers_and_a_job_that_outlasts_its_interval(options, job_s, begun):
     async def test(_, schedule, job, at):
         async with schedule.worker(job, **options), schedule.worker(job, **options):
