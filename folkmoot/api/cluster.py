@@ -1139,7 +1139,7 @@ class Cluster:
         config = attrs.evolve(self._client.config, session_lifetime="process")
         return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
 
-    # the directory, and the servers
+    # resource management, handover, leases and server status
 
     async def resources(self, *, prefix: str = "", timeout: Duration | None = None) -> Resources:
         """List resources in name order.

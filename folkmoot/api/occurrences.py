@@ -42,7 +42,7 @@ class _Clock:
 
     @staticmethod
     def now() -> float:
-        """Return seconds of UTC since 1970."""
+        """Return the Unix time in seconds or, in a simulation, the virtual time."""
         wall = time.time  # noqa: TID251 - a schedule is about the time of day
         return wall() if SURROUNDINGS.get() is None else anyio.current_time()
 

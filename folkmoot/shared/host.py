@@ -96,7 +96,10 @@ class Host:
         self._termination = Termination()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Serve the sockets until cancelled. First call `take_over`, and then start the node."""
+        """Serve the sockets until cancelled, or until `stop()`, which also stops the node.
+
+        The caller must first call `take_over`, and then start the node.
+        """
         layout, replica = self._layout, self._node.server.replica
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)

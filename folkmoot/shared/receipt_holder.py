@@ -26,8 +26,8 @@ class ReceiptHolder:
         self._layout = layout
         self._descriptor: int | None = None
         self._connecting = anyio.Lock(fast_acquire=True)
-        """Serializes connection attempts, so that a descriptor from an earlier server cannot
-        replace the one from a later server.
+        """Serializes connection attempts, so that the file descriptor that an earlier server sent
+        as a receipt cannot replace the one from a later server.
         """
 
     async def connect(self) -> socket.socket:

@@ -48,7 +48,8 @@ def _service_groups() -> Iterator[Path]:
     for line in read_text(ROOT / "proc/self/cgroup").splitlines():
         hierarchy, _, path = line.partition(":")[2].partition(":")
         group = PurePosixPath(path.lstrip("/"))
-        # The innermost unit decides: a desktop's terminals are scopes inside user@UID.service.
+        # The process counts as a service only if its innermost systemd unit is one. A desktop's
+        # terminal does not count: it is a .scope unit inside user@UID.service.
         units = [one for one in (group, *group.parents) if one.suffix in (".service", ".scope")]
         if units and units[0].suffix == ".service":
             yield from (top / mount / units[0] for mount in _MOUNTS.get(hierarchy, ()))

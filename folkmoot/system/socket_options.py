@@ -9,7 +9,10 @@ from contextlib import suppress
 ARE_INHERITED = sys.platform == "linux"
 """Whether an accepted socket has the options of its listener."""
 CAN_RESERVE_PORTS = sys.platform == "linux"
-"""Whether a server can listen on a port that another socket has bound, with `allow_rebinding`."""
+"""Whether a bound socket that does not listen can reserve a port for a server to listen on.
+
+Both sockets need `allow_rebinding`.
+"""
 _CLOSE_WAIT = 8
 
 

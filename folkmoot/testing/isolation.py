@@ -1,7 +1,8 @@
 """Keeps a whole process away from real stores, for `folkmoot_isolate` and Django's test runner.
 
-Outside `folkmoot_app_cluster`, as during imports, an in-memory server stands in for each URL. That
-lasts until the process exits, because threads and exit handlers outlive the tests.
+Outside `folkmoot_app_cluster`, as during imports, an in-memory server stands in for each URL except
+`FOLKMOOT_TEST_URL`. That lasts until the process exits, because threads and exit handlers outlive
+the tests.
 """
 
 # ruff: noqa: SLF001 - moving clusters and background work is deliberately not public

@@ -113,7 +113,7 @@ class MachineLog:
         return [(index, ordinal) for index in sorted(self.live) for ordinal in self.ordinals(index)]
 
     def ordinals(self, index: int) -> list[int]:
-        """Return the sorted ordinals of one entry's live items."""
+        """Return the sorted numbers of the items that entry `index` created and still retains."""
         return sorted(self.live[index])
 
     def trim(self) -> None:

@@ -48,8 +48,8 @@ class Signals:
 def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -> int:
     """Run `main` and return its exit code, or 128 + n if signal n cancelled it.
 
-    With `is_stream`, the command also ends as soon as its output has no reader. Otherwise it would
-    only notice at the next write, which may be hours away.
+    With `is_stream`, the command also ends once its output pipe has no reader, except on Windows.
+    Otherwise it would only notice at the next write, which may be hours away.
     """
 
     async def until_stopped() -> int:

@@ -211,7 +211,7 @@ async def _sessions(
 
 
 async def show_sessions(options: Options, *, sort: str | None = None) -> int:
-    """Print the open sessions."""
+    """Print the open sessions, up to `SESSIONS_SHOWN` of them."""
     from folkmoot.cli.operate.session import request_rates
     from folkmoot.core.errors import BadCommand
 

@@ -58,10 +58,11 @@ def perhaps(call: Call) -> Call:
 
 
 def session_end(call: Call) -> Call:
-    """Return a synthetic, optional call that ends the session of `call`.
+    """Return a synthetic call that ends the session of `call`, and that may never take effect.
 
-    The session may end at any time after it sent both `call` and its last successful command. A
-    provisional grant can be lost while its session lives, so then only `call` bounds the time.
+    The session may end at any time after it sent both `call` and its last successful command. If
+    `call` got a grant whose required confirmation is not recorded, that grant can be lost while the
+    session lives. The synthetic call may then take effect at any time after `call` began.
     """
     since = call.began if call.is_provisional else max(call.began, call.session.alive_at)
     return Call(

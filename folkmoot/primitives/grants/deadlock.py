@@ -74,7 +74,10 @@ def held_by_sibling(claim: Claim) -> list[Claim]:
 
 
 class _Reports(ExitStack):
-    """The reports that one wait sends for deadlock detection. Exiting the stack withdraws them."""
+    """Reports to the cluster what a blocked caller awaits and holds, for deadlock detection.
+
+    Leaving this context manager withdraws the reports.
+    """
 
     def __init__(self, waiter: Waiter[None]) -> None:
         super().__init__()

@@ -8,6 +8,7 @@ Guarantees:
 * A grant ends when it is released, when an operator breaks the lock, or when its session or lease
   ends. The same log entry grants the lock to the next waiter. After the end of a session or lease,
   that can take longer if a lock delay is set or the session had thousands of locks.
+  A grant with a `ttl` is released once that has passed and any block that it guards has ended.
 * If the session is about to expire, the body of `async with` is cancelled before the cluster can
   grant the lock to another session. A block that loses the lock raises `LockLost`.
 

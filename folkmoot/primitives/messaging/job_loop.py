@@ -187,6 +187,8 @@ class RunLoop(JobLoop[V]):
         An error of the job's function is logged, or raised if `ends_on_error` is set or the
         function is of the wrong kind. The loop backs off after a temporary Folkmoot error, which
         may affect the next job too. A permanent error of the wait is raised.
+
+        The error with which `task` reports its own loss does not count as an error of the function.
         """
         if task is not None and not task.is_over_by(error):
             if self._ends_on_error or isinstance(error, WrongFunction):

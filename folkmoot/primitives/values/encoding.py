@@ -403,8 +403,8 @@ class Values(Generic[V]):
         state, codecs = self._state, self._codecs
         direct = DIRECT_CALL.get()
         if direct is not None and direct.resource.target.codec is state:
-            # This blocking call runs in the application's thread. Store the encoding on the call,
-            # because the resource's codec state is shared with other threads.
+            # `direct` is a call of the sync API that runs in the application's thread. Store the
+            # encoding on it, because the resource's codec state is shared with other threads.
             state = direct
         if codecs.follows:
             state.pending = Encoding(codec, partial(self._convert_args, codec, data))

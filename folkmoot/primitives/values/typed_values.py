@@ -406,7 +406,10 @@ def _same(value: object) -> Any:
 
 
 def _checked(kind: type, write: Callable[[Any], object] = _same) -> Callable[[object], object]:
-    """Return an encoding hook that rejects values of the wrong type, which could not be decoded."""
+    """Return an encoding hook that rejects values of the wrong type, which could not be decoded.
+
+    An enum member is encoded as its value, without a check.
+    """
 
     def check(value: object) -> object:
         if isinstance(value, Enum):

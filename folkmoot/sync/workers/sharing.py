@@ -135,7 +135,11 @@ class Member(Session):
 
     @property
     def is_direct(self) -> bool:
-        """Always false: each call needs `perform()` to record which cluster copy has made it."""
+        """Always false: calls must not bypass `perform()`.
+
+        Several unpickled `Cluster` objects share the session, and `perform()` records which of them
+        made each call.
+        """
         return False
 
     @property

@@ -84,7 +84,10 @@ class PeerLink:
                 self._tell(self._monitor.closed)
 
     def silence(self) -> None:
-        """Stop forwarding the current connection, without notice to either end."""
+        """Stop forwarding the current connection, without notice to either end.
+
+        Does nothing if the run has the `datagrams` option.
+        """
         if self.stream is not None and not self.network.options.datagrams:
             self.stream.silence()
             self._receipts.silence()

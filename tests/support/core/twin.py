@@ -29,7 +29,10 @@ class TwinSession:
     answers: dict[int, list[Any]] = attrs.field(factory=dict)
     """Sequence -> [index, value, error code or None]."""
     batches: list[list[Any]] = attrs.field(factory=list)
-    """Unacknowledged events: [index, previous, [[event, resource ID or 0 if undroppable], ...]]."""
+    """Unacknowledged events, as [log index, the previous batch's index, [[event, resource], ...]].
+
+    `resource` is the resource's ID, or 0 for an event that must be kept even in an overflow.
+    """
     last: int = 0
     lost: list[int] = attrs.field(factory=list)
     """Resources whose events were dropped in an overflow. The session has yet to get the "resync"

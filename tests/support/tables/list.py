@@ -1,4 +1,4 @@
-"""The list's part in the tests that go through all primitives."""
+"""List operations and sample usage, for the tests that cover every primitive."""
 
 from random import Random
 from typing import Any
