@@ -1,4 +1,4 @@
-"""The election's part in the tests that go through all primitives."""
+"""The election's cases for the table-driven tests that cover every primitive."""
 
 from random import Random
 from typing import Any

@@ -1,4 +1,4 @@
-"""The map's part in the tests that go through all primitives."""
+"""The map's cases for the table-driven tests that cover every primitive."""
 
 from collections.abc import Callable, Set
 from random import Random

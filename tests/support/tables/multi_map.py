@@ -1,4 +1,4 @@
-"""The multimap's part in the tests that go through all primitives."""
+"""The multimap's cases for the table-driven tests that cover every primitive."""
 
 from typing import Any
 

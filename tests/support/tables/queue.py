@@ -1,4 +1,4 @@
-"""The queue's part in the tests that go through all primitives."""
+"""The queue's cases for the table-driven tests that cover every primitive."""
 
 # ruff: noqa: PT012  # the expected errors come from `with` blocks, which span several lines
 

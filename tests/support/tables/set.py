@@ -1,4 +1,4 @@
-"""The set's part in the tests that go through all primitives."""
+"""The set's cases for the table-driven tests that cover every primitive."""
 
 from typing import Any
 
