@@ -362,7 +362,19 @@ class Simulation:
             raise Violation(f"Liveness: {text}\n{self.state()}")
 
     def _compact_everything(self) -> None:
-        """Compact every server up to its applied index, and run the `rested` checks."""
+        """Compact every server up to its applied index, and run the `rested` checks.
+
+        A follower may have only just caught up. The leader rightly retains the log until it has
+        the acknowledgement, so that gets time to arrive first.
+        """
+        applied = min(one.multiplexer.index for one in self.members.values())
+
+        def is_acknowledged() -> bool:
+            matches = (one.raft.reachable_match(one.replica.local.clock()) for one in self.up)
+            return all(match is None or match >= applied for match in matches)
+
+        if not is_acknowledged():
+            self.scheduler.run(self.scheduler.now + COMPACTED_S, is_acknowledged)
         for member in self.members.values():
             member.replica.compacting.request(member.multiplexer.index)
             member.wake()
