@@ -4,7 +4,7 @@ import re
 
 from tests.testbeds.deploy import cert_manager
 from tests.testbeds.deploy.deployment import until
-from tests.testbeds.deploy.kubernetes import IMAGE, INSTALL, MISTAKES, ROLLBACK, ROLLED_OUT, SMALL
+from tests.testbeds.deploy.kubernetes import IMAGE, INSTALL, MISTAKES, ROLLED_OUT, SMALL
 from tests.testbeds.deploy.manual import KUBERNETES
 from tools.deploy_files import objects
 
@@ -39,8 +39,7 @@ def released(system):
         system.start_holder()
     with system.keeping_the_lock("roll a wrong upgrade back to the released chart"):
         _mistype_the_image(system)
-        system.run(f"{ROLLBACK}; kubectl delete pod folkmoot-admin-0")  # see docs/upgrading.md
-        system.wait_rolled_out()
+        system.repair_rollout()
     with system.keeping_the_lock("correct a wrong upgrade"):
         _mistype_the_image(system)
         system.upgrade("image.tag=v1")

@@ -18,8 +18,8 @@ SHARED = TESTBED / "shared"
 """The directory /shared of every host."""
 SOURCE = "/root/folkmoot"
 HOLDER = f"{SOURCE}/tests/testbeds/deploy/holder.py"
-RELEASE = "77bfce76"
-"""Release 0.6.0, whose files are in /shared/release."""
+RELEASE = "af726ab3"
+"""Release 0.7.0, whose files are in /shared/release."""
 TIMEOUT_S = 420
 interrupted = threading.Event()
 
