@@ -23,11 +23,12 @@ COLUMNS = ("killed", "explained", "unexplained", "not run")
 class Plugin:
     """Takes over from pytest once the tests are collected."""
 
-    def __init__(self, groups: list[Group], seconds: float, budget_s: float) -> None:
+    def __init__(self, groups: list[Group], seconds: float, budget_s: float, one_in: int) -> None:
         self.counts: dict[str, Counter[str]] = {}
         self._groups = groups
         self._ends_at = time.monotonic() + seconds
         self._budget_s = budget_s
+        self._one_in = one_in
 
     def pytest_sessionstart(self) -> None:
         """Have Hypothesis try the same few examples each time, and not shrink a failure."""
@@ -51,7 +52,7 @@ class Plugin:
     def _run(self, group: Group, items: list[pytest.Item]) -> Counter[str]:
         runner = Runner(items, group.sources, ROOT / "build" / "mutants" / group.name)
         # In an order that is as good as random, a run that is cut short is a fair sample.
-        mutants = sorted(group.mutants(), key=lambda mutant: digest(mutant.name))
+        mutants = sorted(group.mutants(), key=lambda mutant: digest(mutant.name))[:: self._one_in]
         explained, counts = group.explanations(), Counter[str]()
         print(f"{group.name}: {len(mutants)} mutants, {len(items)} tests", flush=True)
         for mutant in mutants if runner.measure(self._ends_at) else ():
@@ -74,12 +75,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.search.mutants", description=__doc__)
     parser.add_argument("--seconds", type=float, default=1800, help="in all (default: 1800)")
     parser.add_argument("--budget", type=float, default=2, help="CPU seconds of tests per mutant")
+    parser.add_argument("--one-in", type=int, default=1, metavar="N", help="try every Nth mutant")
     parser.add_argument("names", nargs="*", metavar="GROUP", help=", ".join(GROUPS))
     arguments = parser.parse_args()
     if unknown := set(arguments.names) - set(GROUPS):
         parser.error(f"there is no group {min(unknown)}: choose from {', '.join(GROUPS)}")
+    if arguments.one_in < 1:
+        parser.error(f"--one-in is {arguments.one_in}, but must be at least 1")
     groups = [GROUPS[name] for name in arguments.names or GROUPS]
-    plugin = Plugin(groups, arguments.seconds, arguments.budget)
+    plugin = Plugin(groups, arguments.seconds, arguments.budget, arguments.one_in)
     tests = [str(path) for group in groups for path in group.tests]
     with redirect_stdout(sys.stderr), tempfile.TemporaryDirectory() as scratch:
         options = ["-qq", "-s", "--assert=plain", "-m", "not anyio", f"--basetemp={scratch}/tests"]
