@@ -124,6 +124,7 @@ def server():
 
 
 @pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx")
+@pytest.mark.rotating
 def test_one_bad_gateway_behind_nginx_costs_no_lock(go, typescript, server, tmp_path):
     programs, ttl_s = build("holder", go, typescript), 10
     with ExitStack() as stack:
@@ -175,6 +176,7 @@ def increment_in_python(url):
     return written
 
 
+@pytest.mark.rotating
 def test_three_languages_lose_no_update_or_grant_when_the_leader_and_each_gateway_die(
     go, typescript
 ):

@@ -105,6 +105,7 @@ async def servers(tmp_path: Path) -> AsyncIterator[Servers]:
         yield found
 
 
+@pytest.mark.rotating
 async def test_from_one_to_five_to_other_machines_and_back(servers: Servers) -> None:
     servers.start(1)
     await servers.members(1)

@@ -74,6 +74,7 @@ with worker:
 
 
 @pytest.mark.parametrize("store", ["shared", "servers"])
+@pytest.mark.rotating
 def test_no_good_job_starts_twice_and_every_job_ends(store, tmp_path):
     journal = tmp_path / "journal"
 

@@ -130,6 +130,7 @@ async def start_and_leave_one_behind(servers: LocalCluster) -> tuple[LocalServer
     return leader, away
 
 
+@pytest.mark.rotating
 async def test_one_that_was_killed_comes_back_by_the_snapshot_whenever_it_is_killed_again() -> None:
     with cluster_with(keep=0) as servers:
         leader, away = await start_and_leave_one_behind(servers)

@@ -113,6 +113,7 @@ def test_the_readme_shows_the_example_that_it_runs() -> None:
     assert ast.unparse(ast.parse(shown)) == ast.unparse(program)
 
 
+@pytest.mark.rotating
 def test_the_example_of_a_test_finds_the_bug() -> None:
     """One of its seeds shows the bug, and the fenced version passes under that seed."""
 

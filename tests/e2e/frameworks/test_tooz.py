@@ -23,6 +23,7 @@ from folkmoot.testing import Servers
 pytestmark = pytest.mark.timeout(120)
 
 
+@pytest.mark.rotating
 def test_its_own_tests_pass(folkmoot_servers: Servers) -> None:
     found = importlib.util.find_spec("tooz.tests.test_coordination")
     assert found is not None

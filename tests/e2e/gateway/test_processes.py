@@ -117,6 +117,7 @@ def test_the_shell_example_stops_at_a_wrong_url():
 
 @needs("curl", "jq")
 @pytest.mark.timeout(180)
+@pytest.mark.rotating
 def test_the_shell_example_loses_no_update_when_leader_and_gateway_die():
     rounds = 40
 

@@ -181,6 +181,7 @@ async def test_a_handshake_has_a_size(node: Node, caplog: Log) -> None:
         await until(lambda: "the handshake exceeds" in caplog.text, timeout_s=10)
 
 
+@pytest.mark.rotating
 async def test_a_thousand_half_handshakes(
     node: Node, own: Path, caplog: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -93,6 +93,7 @@ def send(client: Client, *operations: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("first", NAMES)
+@pytest.mark.rotating
 def test_together_is_one_by_one_or_nothing(first: str) -> None:
     done = 0
     for kinds in [pair for pair in PAIRS if first in pair]:
@@ -136,6 +137,7 @@ def test_the_short_way_comes_to_the_same_state(first: str, monkeypatch: pytest.M
 @pytest.mark.parametrize(
     "kind", [one.type_name for one in BUILTIN_MACHINES if one.draft is not Machine.draft]
 )
+@pytest.mark.rotating
 def test_a_draft_refuses_what_its_machine_would(kind: str) -> None:
     done = 0
     for seed in range(scaled(10, 20)):

@@ -82,6 +82,7 @@ def run(kind: type[Machine], seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)
+@pytest.mark.rotating
 def test_it_does_not_fail_can_be_saved_and_counts_what_it_stores(kind: type[Machine]) -> None:
     for seed in range(SEEDS):
         try:

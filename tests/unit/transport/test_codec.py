@@ -317,6 +317,7 @@ def peak_bytes_of_unpack(data: bytes) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", GREEDY)
+@pytest.mark.rotating
 def test_memory_is_at_most_80_times_the_frame(name: str) -> None:
     data = GREEDY[name]
     # Keys are interned. Now and then that makes Python rebuild its table of all interned strings,

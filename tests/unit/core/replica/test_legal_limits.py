@@ -155,6 +155,7 @@ def legal(name: str, *, least: bool) -> LimitsConfig:
 
 @pytest.mark.parametrize("least", [True, False], ids=["least", "most"])
 @pytest.mark.parametrize("name", NUMBERS)
+@pytest.mark.rotating
 def test_a_default_client_is_served_whatever_one_limit_is(name: str, least: bool) -> None:
     """Reproduces clients that were locked out, or refused, by servers whose limits were legal."""
     limits = legal(name, least=least)

@@ -102,6 +102,7 @@ def snapshot_frames_of_a_transfer() -> int:
     return len(recorder.frames)
 
 
+@pytest.mark.rotating
 def test_each_frame_may_be_lost() -> None:
     count = snapshot_frames_of_a_transfer()
     assert count > 20
@@ -231,6 +232,7 @@ def steps_of_a_transfer() -> int:
 
 
 @pytest.mark.parametrize("power_cut", [False, True])
+@pytest.mark.rotating
 def test_the_follower_may_die_at_each_moment(
     power_cut: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -270,6 +272,7 @@ def world_files(store: Any) -> list[str]:
     ]
 
 
+@pytest.mark.rotating
 def test_the_power_may_go_at_each_operation_of_its_disk() -> None:
     world = world_of()
     begun = world[3].files.operations

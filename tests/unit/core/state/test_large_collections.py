@@ -96,6 +96,7 @@ def largest_dict(root):
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("kind", ["map", "expiring", "queue", "topic"])
+@pytest.mark.rotating
 def test_no_step_resizes_or_frees_a_whole_collection(kind, monkeypatch):
     lower(monkeypatch, 100, shards=61)
     monkeypatch.setattr(sorted_keys, "_BUCKET", 32)

@@ -44,6 +44,7 @@ class WallHistory(History):
 
 
 @pytest.mark.parametrize("kind", ["map", "counter_map", "sorted_map", "registry"])
+@pytest.mark.rotating
 def test_restored_servers_agree(kind):
     history = WallHistory(1)
     history.kinds, history.mux.levels = [kind], {"": 3}

@@ -45,6 +45,7 @@ def offset_named(error: StorageError, name: str) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_a_flipped_bit_at_every_byte_of_a_sealed_segment() -> None:
     contents, _ = closed_disk()
     for offset in range(len(contents[SEALED])):
@@ -57,6 +58,7 @@ def test_a_flipped_bit_at_every_byte_of_a_sealed_segment() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_a_flipped_bit_at_every_durable_byte_of_the_active_segment() -> None:
     contents, offsets = closed_disk()
     for offset in range(offsets[-1]):

@@ -165,6 +165,7 @@ def test_starts_without_writes_leave_no_segments_behind() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("survive", [0.0, 0.5, 1.0])
 @pytest.mark.parametrize("before", [NO_KEYS, OLD])
+@pytest.mark.rotating
 def test_crash_at_every_operation_of_a_rotation(before: Keyring, survive: float) -> None:
     def rotate(files: MemoryFiles, compactor: Compactor) -> None:
         compactor.store = store = started(files)[0]

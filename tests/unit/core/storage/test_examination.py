@@ -72,6 +72,7 @@ def test_a_healthy_directory_is_told_as_it_is() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_a_flipped_bit_is_found_wherever_recovery_finds_it() -> None:
     """The examination and recovery agree on what is damage, at every 61st byte of every file."""
     healthy = directory()

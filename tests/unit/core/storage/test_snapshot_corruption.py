@@ -372,6 +372,7 @@ def tables(draw: st.DrawFn) -> bytes:
 
 @pytest.mark.slow
 @given(st.one_of(st.binary(max_size=200), PLAIN.map(pack), tables()))
+@pytest.mark.rotating
 def test_any_table_is_decoded_or_refused(data: bytes) -> None:
     """What is decoded could be listed by a MANIFEST, and its files be named."""
     try:

@@ -231,6 +231,7 @@ def overlaps(seed):
 
 
 @pytest.mark.parametrize("seed", range(scaled(2, 100)))
+@pytest.mark.rotating
 def test_holders_never_overlap(seed, path):
     assert not overlaps(seed)
     passed(path)

@@ -189,6 +189,7 @@ def test_nothing_is_left_on_trio(kind, mishap):
 
 @pytest.mark.parametrize("mishap", ERRORS)
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.rotating
 def test_nothing_is_left_by_threads(kind, mishap):
     """A thread's calls are cancelled by the loss of a grant around them."""
 

@@ -237,6 +237,7 @@ def test_view_is_stale_until_it_has_reloaded():
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, scaled(3, 9)))]
 )
+@pytest.mark.rotating
 def test_transactions_are_whole_under_faults(seed, separate_frames):
     async def work(sim, offset):
         async with folkmoot.open() as cluster:

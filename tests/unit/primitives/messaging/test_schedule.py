@@ -104,6 +104,7 @@ async def until(simulation: Simulation, moment: float) -> None:
 
 
 @pytest.mark.parametrize("overlap", [False, True])
+@pytest.mark.rotating
 def test_an_outage_that_begins_just_before_an_occurrence_delays_it(overlap: bool) -> None:
     """The old leader takes `fire`, which commits later, for a session that was given up."""
     ran: list[float] = []
@@ -295,6 +296,7 @@ def test_two_workers_and_a_job_that_outlasts_its_interval(options, job_s, begun)
 
 
 @pytest.mark.parametrize(("step", "closing_runs"), [("_request", False), ("_begin", True)])
+@pytest.mark.rotating
 def test_a_worker_that_closes_as_an_occurrence_fires_loses_none(step, closing_runs, monkeypatch):
     original = getattr(folkmoot.Schedule, step)
 
