@@ -10,9 +10,9 @@ import pytest
 @pytest.mark.slow
 def test_spans_and_metrics() -> None:
     checks = Path(__file__).parent / "opentelemetry_checks.py"
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", checks], capture_output=True, text=True, timeout=50
-    )
+    plugins = "--disable-plugin-autoload", "-p", "anyio.pytest_plugin", "-p", "pytest_timeout"
+    command = [sys.executable, "-m", "pytest", "-q", *plugins, checks]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=50)
     assert "2 passed" in done.stdout, done.stdout + done.stderr
 
 
