@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from unittest import mock
 
 import attrs
 import pytest
@@ -95,3 +96,16 @@ def test_a_repetition_with_another_trace_is_noticed() -> None:
     outcome = simulate(Options(duration_s=1.0))
     assert not repeat(outcome)
     assert "another trace" in repeat(attrs.evolve(outcome, digest="f" * 64))
+
+
+def test_the_ledger_notices_a_vote_that_is_lost_within_its_term() -> None:
+    def forget_vote(world) -> None:
+        leader = world.leader()
+        file = leader.disk.store._hard_state
+        with mock.patch.object(type(file.state), "may_become", return_value=True):
+            file.replace(attrs.evolve(file.state, voted_for=None))
+        leader.crash(power_cut=False)
+
+    options = Options(clients=0, duration_s=4.0)
+    with pytest.raises(Failure, match="lost its vote"):
+        simulate(options, lambda world: world.scheduler.at(3.0, forget_vote, world))

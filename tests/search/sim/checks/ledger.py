@@ -130,8 +130,10 @@ class Ledger(Checker):
             if end > index and disk.book.entries.get(end, found) != found:
                 self.fail(f"server {member.name} found at {end} what it has not written")
         state = store.hard_state
-        if (state.term, state.voted_for) != (disk.term, disk.voted_for) and state.term < disk.term:
+        if state.term < disk.term:
             self.fail(f"server {member.name} found {state}, term {disk.term} was durable")
+        if state.term == disk.term and disk.voted_for not in (None, state.voted_for):
+            self.fail(f"server {member.name} lost its vote for {disk.voted_for}, and found {state}")
         disk.book, disk.durable_index = Book(batches, start, entry), book.last_index
         disk.term, disk.voted_for = state.term, state.voted_for
         self.logs[member.name] = book
