@@ -325,7 +325,7 @@ class Simulation:
             self.nemesis.restore_members()
             # If the leader was the only member, all others need snapshots and share the bandwidth.
             patience_s = REST_TIMEOUTS * timeout_s + len(self.members) * TRANSFER_S
-            self._within(patience_s, self._all_vote, "a change of members has not ended")
+            self._within(patience_s, self.all_vote, "a change of members has not ended")
         if self.options.upgrade_rate:
             self._within(patience_s, self._is_upgraded, "the new version is not in force")
             is_refused = self.newcomers.is_old_release_refused
@@ -395,7 +395,8 @@ class Simulation:
         leader = self.leader()
         return leader is not None and leader.raft.is_leader_ready
 
-    def _all_vote(self) -> bool:
+    def all_vote(self) -> bool:
+        """Return whether a committed configuration has every server as a voter."""
         leader = self.leader()
         if leader is None:
             return False

@@ -65,7 +65,12 @@ class DiskWorkload:
         kept = 0 if world.options.disk_spread else 1
         self._require(self._delete(range(kept, GROUPS)), "WritesResume: deletes do not succeed")
         self._require(self._write(), "WritesResume: writes are still refused")
+        if world.options.member_rate:
+            world.nemesis.restore_members()  # a server that was removed receives no entries
         self._require(self._catch_up(), "MembersCatchUp: a member still lags")
+        if world.options.member_rate:
+            # With fewer voters, cutting one off could leave no majority.
+            self._require(self._await_voters(), "Liveness: a change of members has not ended")
         away = self._rng.choice([one for one in world.up if one is not world.leader()])
         names = [one.name for one in world.up] + [one.name for one in world.clients.values()]
         block = world.network.block({w for n in names for w in ((n, away.name), (away.name, n))})
@@ -168,6 +173,10 @@ class DiskWorkload:
         """Grow the log, but not the state."""
         for _ in range(count):
             yield [("bulk", "map", "set", ("hot", self._value(2000)))]
+
+    def _await_voters(self) -> Steps:
+        while not self._world.all_vote():
+            yield []
 
     def _catch_up(self) -> Steps:
         """Keep writing until every member has applied what was committed a moment ago."""

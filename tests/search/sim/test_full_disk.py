@@ -75,3 +75,17 @@ def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_lead
         duration_s=14.0, disk_bytes=640 << 10, compacts=True, prefer_leader=prefer_leader
     )
     simulate(options, lambda world: world.scheduler.at(3.0, starve, world))
+
+
+@pytest.mark.slow
+def test_a_removed_server_is_added_again_before_it_must_catch_up() -> None:
+    def remove_follower(world) -> None:
+        leader = world.leader()
+        follower, removed = (one.node_id for one in world.up if one is not leader)
+        world.nemesis._change_to([leader.node_id, follower], [])
+        assert removed not in leader.raft.configuration.voters
+
+    options = Options(
+        clients=1, duration_s=4.0, disk_bytes=640 << 10, compacts=True, member_rate=0.1
+    )
+    simulate(options, lambda world: world.scheduler.at(3.0, remove_follower, world))
