@@ -177,6 +177,25 @@ async def test_a_machine_that_fails_in_the_middle_is_raised() -> None:
                 t.do(cluster.counter("c").add)
 
 
+@pytest.mark.parametrize("has_level", [True, False])
+async def test_a_fault_after_a_codec_was_just_recorded(has_level, tmp_path, monkeypatch) -> None:
+    if not has_level:
+        monkeypatch.setattr("folkmoot.core.state.applying.commands.CODEC_FAULT_LEVEL", 1000)
+    async with folkmoot.open(tmp_path, machines=[Stock]) as cluster:
+        with pytest.raises(folkmoot.ResourceBroken):
+            async with cluster.transaction() as t:
+                t.do(cluster.map("m").set, "k", 1)
+                t.do(cluster.resource(Stock, "s").command, Stock.change, 1, "fails when it is done")
+        await cluster.counter("c").add()
+    async with folkmoot.open(tmp_path, machines=[Stock]) as cluster:
+        assert await cluster.counter("c").get() == 1
+        if has_level:
+            with pytest.raises(folkmoot.ResourceBroken, match="together with"):
+                await cluster.map("m").get("k")
+        else:
+            assert await cluster.map("m").get("k") == 1
+
+
 async def test_a_condition_that_does_not_hold_is_a_refusal() -> None:
     async with folkmoot.open("memory://") as cluster:
         stock, sold = cluster.map("stock"), cluster.counter("sold")

@@ -42,6 +42,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, e
 from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_lease
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.apply_results import Results, Untaken
 from folkmoot.core.state.applying.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
@@ -69,6 +70,10 @@ from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 
+CODEC_FAULT_LEVEL = 7
+"""From this feature level, a machine fault in a transaction also breaks a resource whose codec the
+transaction has recorded. Earlier releases kept that resource, so their logs must replay that way.
+"""
 _SMALL = frozenset({bool, type(None)})
 """Result types that need no validation or copy."""
 CHANGED = "published, retained, superseded or touched a deadline"
@@ -394,6 +399,8 @@ class CommandRunner:
         answer = [resource.id, value, note]
         if record is not None:
             directory.codecs.set(context, resource, record)
+            if level_of(context.levels, PROGRAM) >= CODEC_FAULT_LEVEL:
+                context.enter(resource)  # setting the codec has cleared the current resource
             answer.append(record)
         directory.mark_open(resource, session.id)
         return answer, size_bytes + 24
