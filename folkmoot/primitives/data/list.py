@@ -216,8 +216,8 @@ class List(Proxy, Watchable, Generic[V]):
         """
         at = integer(at, "at")
         if at < 0:
-            found = await self.all(**options)
-            return found[at] if -at <= len(found) else None
+            (found, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
+            return self._values.decode("", found[at]) if -at <= len(found) else None
         (values, _), _ = await self._read(ListMachine.slice, at, at + 1, **options)
         return self._values.decode("", values[0]) if values else None
 

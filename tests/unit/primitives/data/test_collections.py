@@ -293,3 +293,14 @@ async def test_a_version_below_zero_is_refused(cluster: folkmoot.Cluster) -> Non
         await keys.set("a", 2, if_version=-1)
     with pytest.raises(folkmoot.UsageError, match="if_version=-1"):
         await keys.delete("a", if_version=-1)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("at", [1, -1])
+async def test_getting_an_undecodable_item_raises(at) -> None:
+    async with folkmoot.open("memory://") as cluster:
+        for value in 1, "text":
+            await cluster.list("l").append(value)
+        assert await cluster.list("l", int).get(at - 1) == 1
+        with pytest.raises(folkmoot.DecodeError):
+            await cluster.list("l", int).get(at)
