@@ -629,6 +629,8 @@ class Election(Proxy, Watchable, Generic[V]):
         candidate = selection(candidate, self, "resign(None)", effect)
         number = None if candidate is None else _number(candidate)
         claim = held_by_client(self._resource)
+        if claim is not None and claim.scope is not None:
+            claim = None  # the term belongs to a lease, so the command leaves it alone
         left, call = Deadline(timeout), self._resource.send(ElectionMachine.resign, number, True)
         count = await call.wait(left.seconds())
         if count and claim is not None and claim.answer and number in (None, claim.answer[0]):

@@ -354,6 +354,23 @@ async def test_who_resigns_from_another_task_leads_until_its_body_has_ended() ->
         assert (meanwhile, await names(b)) == (("a", ["b"]), ("b", []))
 
 
+async def test_resign_spares_the_term_of_a_lease() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        proxy = cluster.election("e")
+        term = await proxy.acquire(lease=await cluster.lease(ttl=60))
+
+        async def wait() -> None:
+            with pytest.raises(LeadershipLost):
+                await proxy.acquire()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(wait)
+            while not (await proxy.describe()).candidates:
+                await anyio.lowlevel.checkpoint()
+            assert await proxy.resign() == 1
+        assert ((await proxy.describe()).leader is not None, term.held) == (True, True)
+
+
 async def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
     async with folkmoot.open("memory://") as cluster:
         proxy = cluster.election("e")
