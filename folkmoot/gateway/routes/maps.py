@@ -1,6 +1,7 @@
 """The routes for maps and values. An entry's version serves as its HTTP ETag."""
 
 import base64
+import json
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -327,9 +328,15 @@ async def _read(
                 return entry
             if anyio.current_time() >= end:
                 break
-    if (entry := await read()) and wanted:
+    if (entry := await read()) and wanted and not _is_same(call, entry.value, wanted["equals"]):
         raise folkmoot.ConditionFailed(f"the value did not equal {equals:.60} within {wait:g} s")
     return entry
+
+
+def _is_same(call: Call, first: object, second: object) -> bool:
+    """Compare two values as JSON text, in which `true` differs from 1."""
+    encode = partial(json.dumps, sort_keys=True)
+    return encode(call.to_json(first)) == encode(call.to_json(second))
 
 
 def _json_option(name: str, text: str | None) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 import anyio
 import pytest
 
+import folkmoot
 from tests.support.gateway.harness import problem
 from tests.support.polling import until
 
@@ -64,3 +65,13 @@ async def test_a_read_that_waits(api, path):
         found = await api.ok(f'GET {path}?wait=10&equals="done"')
     assert found == {"value": "done", "version": written["revision"], "ttl": None}
     assert api.session.waiters.used == 0
+
+
+@pytest.mark.parametrize(("equals", "status"), [("1", 200), ("2", 412), ("true", 412)])
+async def test_a_value_that_arrives_as_the_wait_ends(api, monkeypatch, equals, status):
+    async def time_out(self, key, **_):
+        await self.set(key, 1)
+        raise folkmoot.OperationTimeout("too late")
+
+    monkeypatch.setattr(folkmoot.Map, "wait_for", time_out)
+    assert (await api.do(f"GET maps/m/keys/k?wait=1&equals={equals}")).status_code == status
