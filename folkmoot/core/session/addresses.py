@@ -205,6 +205,8 @@ class Addresses:
         """The reason for the latest failure at each address."""
         self.latency_s = 0.0
         """How long the latest write or keep-alive took."""
+        self.last_denial = ""
+        """Why a server last denied access, or "" if one has served the client since."""
         self._denied: dict[str, str] = {}
         """The error from each address that has denied access since the client was last served."""
         self._config = config
@@ -480,6 +482,7 @@ class Addresses:
     def ready(self, peer: Peer, now: float) -> None:
         """Record that a connection carries the session, which ends the failover."""
         self._denied.clear()
+        self.last_denial = ""
         self.cluster.served()
         peer.ready_at = now
         self._failover_until = self._postponed_until = -NEVER
@@ -549,7 +552,7 @@ class Addresses:
     def refused(self, peer: Peer, error: FolkmootError) -> None:
         """Record that a server has refused the client."""
         if isinstance(error, PermissionDenied):
-            self._denied[peer.address] = str(error)
+            self._denied[peer.address] = self.last_denial = str(error)
         elif isinstance(error, OtherCluster):
             self.cluster.refused(peer.address, is_check=peer.is_check)
 

@@ -359,7 +359,10 @@ class SessionClient:
         it on the cluster. Does nothing without a live session.
         """
         if self._running and self.session.owns:
-            self._doom("no heartbeat was acknowledged before the local deadline", now)
+            cause = "no heartbeat was acknowledged before the local deadline"
+            if denial := self.connector.addresses.last_denial:
+                cause += f" ({denial})"
+            self._doom(cause, now)
 
     @property
     def _may_move(self) -> bool:

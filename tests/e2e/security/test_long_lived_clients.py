@@ -14,6 +14,7 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.session import renewal
 from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
@@ -132,3 +133,17 @@ def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
         cluster.wait_ready(30)
         assert cluster.map("m").get("k") == 1
     assert old[5:-1] not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.rotating
+def test_a_session_lost_to_an_expired_token_names_the_token(site, monkeypatch):
+    file = site.directory / "token"
+    file.write_text(site.run("token issue app"))
+    tls = TlsConfig(directory=site.root, token_file=str(file))
+    with folkmoot.sync.open(config=ClientConfig(tls=tls, session_timeout_s=2)) as cluster:
+        counter = cluster.counter("c")
+        counter.add()
+        monkeypatch.setattr(AccessControl, "_unix_s", lambda _: 1e12)
+        with pytest.raises(folkmoot.FolkmootError, match=r"heartbeat.*token .* expired"):
+            wait_until(lambda: not counter.add())
