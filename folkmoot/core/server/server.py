@@ -78,6 +78,7 @@ from folkmoot.core.storage.disk.guarded import GuardedFiles
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.metadata import manifest
+from folkmoot.core.storage.opening import warn_of_saved_copies
 from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
 from folkmoot.core.util import disposal
@@ -162,6 +163,8 @@ class Server:
     async def _open(self) -> None:
         """Open the data directory and recover. After an abandoned join, join again."""
         given = self.config
+        if isinstance(self._files, DirectoryFiles):
+            warn_of_saved_copies(str(self._files.root))
         identity, guard = await self._identity(), None
         if isinstance(self._files, DirectoryFiles):
             guard = GuardedFiles(self._files, is_embedded=given.is_embedded)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TypeVar
@@ -29,6 +29,7 @@ async def opened(
     root: str, server: AbstractAsyncContextManager[T], *, count_downtime: bool
 ) -> AsyncIterator[T]:
     """Enter `server`. Turn on `count_downtime` if requested, or else warn of delayed durations."""
+    warn_of_saved_copies(root)
     if count_downtime:
         _enable_counting(root)  # so that the downtime that ends now counts too
     async with server as entered:
@@ -70,6 +71,26 @@ def _report_delay(root: str) -> None:
         "FOLKMOOT_CLIENT_COUNT_DOWNTIME=true. This warning appears once per directory",
         root,
         extra={"folkmoot_event": "downtime"},
+    )
+
+
+def warn_of_saved_copies(root: str) -> None:
+    """Warn, once in each process, of each copy that a server saved after losing its files."""
+    with suppress(OSError):  # the directory may be new, and opening it reports any other error
+        for name in sorted(os.listdir(root)):
+            path = os.path.join(root, name)
+            if name.startswith(layout.SAVED_DIR_PREFIX) and layout.is_data_directory(path):
+                _warn_of_saved_copy(os.path.realpath(path))
+
+
+@lru_cache(maxsize=64)
+def _warn_of_saved_copy(path: str) -> None:
+    loggers.general.warning(
+        "an earlier server saved a copy of its data, because its files were removed or replaced. "
+        "The copy may have writes that the data directory lacks: `folkmoot snapshot save FILE "
+        "--data %s` turns it into a backup. Move or delete the copy to end this warning",
+        path,
+        extra={"folkmoot_event": "file_system"},
     )
 
 

@@ -281,3 +281,12 @@ def test_a_member_is_replaced(is_lost, monkeypatch):
         cli("snapshot save saved.fm", url=url)
         assert "damaged" not in cli("check", None, url=url).text
         assert (cluster.map("plans").size(), cluster.counter("n").get()) == (len(PLANS), 1)
+
+
+@pytest.mark.parametrize("url", ["./data", pytest.param("shared://./data", marks=pytest.mark.slow)])
+def test_opening_a_directory_mentions_its_saved_copy(url, caplog):
+    for name in "./data", "./data/saved-1", url:
+        assert "snapshot save" not in caplog.text
+        with folkmoot.sync.open(name) as cluster:
+            cluster.counter("c").add()
+    assert caplog.text.count("saved-1` turns it into a backup") == 1
