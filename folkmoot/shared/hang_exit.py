@@ -20,8 +20,8 @@ from folkmoot.system.cpu_timers import StallTimer
 VARIABLE = "FOLKMOOT_MACHINE_TIMEOUT_S"
 GRACE_S = 5.0
 """How long a call into a custom machine may overrun its time limit before the server exits. If the
-call is a snapshot, restore or import, the server keeps waiting while another process needs it, but
-for an import only until `IMPORT_MAX_S`.
+call is a snapshot, restore, import or the replay of a finished call, the server keeps waiting while
+another process needs it, but for an import only until `IMPORT_MAX_S`.
 """
 NATIVE_GRACE_S = 30.0
 """The CPU time, beyond the machine timeout, for which native code may keep the GIL.

@@ -42,6 +42,15 @@ def expect_success(state: Multiplexer, store: LogStore, reports: Reports, *, is_
     state.expect(max(settled, _recorded_index(store)), earlier)
 
 
+def note_finished(state: Multiplexer, store: LogStore, reports: Reports) -> None:
+    """Tell a restored state which entries have been applied before, however long that took.
+
+    This uses only what releases before 0.8.0 also recorded. `ReplayCheck` refines it.
+    """
+    state.finished.last_index = max(reports.settled, _recorded_index(store))
+    state.finished.excluded = {index for index, _ in (*store.applied.faults, *reports.reported())}
+
+
 class AppliedLog:
     """Replays the entries that the previous run applied, and records progress for the next run."""
 

@@ -28,7 +28,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, e
 from folkmoot.core.protocol.snapshot_data import RecordKind
 from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.membership import effective
-from folkmoot.core.server.applied_log import expect_success
+from folkmoot.core.server.applied_log import expect_success, note_finished
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap
@@ -100,6 +100,7 @@ class Replay:
         missing.check([*self._store.known_faults, *faults])
         self.state.add_known_faults(faults)
         self._expect(reports)
+        note_finished(self.state, self._store, reports)
 
     def _expect(self, reports: Reports) -> None:
         """Tell the state which entries must not fail, as a starting server does."""

@@ -20,7 +20,7 @@ from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.raft.quorum import Quorums
 from folkmoot.core.replica.ports import PeerPort, StoragePort
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.server.applied_log import expect_success
+from folkmoot.core.server.applied_log import expect_success, note_finished
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
@@ -160,6 +160,7 @@ def _recover_raft(
     missing.check([*store.known_faults, *reports.faults()])
     state.add_known_faults(reports.faults())
     expect_success(state, store, reports, is_sole=raft.configuration.is_alone(config.node_id))
+    note_finished(state, store, reports)
     return raft
 
 

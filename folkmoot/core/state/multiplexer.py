@@ -52,7 +52,7 @@ from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.journal import Journal, decode_loss_report
 from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.machine import Registry, is_built_in
-from folkmoot.core.state.machine_faults import EarlierFaults, MachineFault
+from folkmoot.core.state.machine_faults import EarlierFaults, FinishedEntries, MachineFault
 from folkmoot.core.state.machine_faults.votes import decode_findings
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.resources.resource import Resource
@@ -114,6 +114,8 @@ class Multiplexer:
         )
         self.known_faults: dict[tuple[int, int], Fault] = {}
         """All faults given to `add_known_faults`, even past ones, by (index, resource ID)."""
+        self.finished = FinishedEntries()
+        """The entries whose replay has no time limit (core/server/hangs). Not replicated."""
         self.replay_us = 0
         """The estimated time to replay all batches that this object has applied. Not replicated."""
         self.has_earlier_deadline = False

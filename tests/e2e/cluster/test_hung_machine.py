@@ -12,6 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.server.outcomes import check
 from folkmoot.shared.layout import Layout
 from tests import ROOT
 from tests.support.cli.program import run
@@ -146,7 +147,9 @@ def test_an_invalid_limit_is_an_error(monkeypatch):
 
 
 @rotating
-def test_log_check_reports_a_hang():
+def test_log_check_reports_a_hang(monkeypatch):
+    real = check.fingerprint_of  # the store is written as if by other code
+    monkeypatch.setattr(check, "fingerprint_of", lambda kind: dict.fromkeys(real(kind), b"other"))
     with folkmoot.sync.open("./data", machines=[Hanging]) as cluster:
         add(cluster, 2)
     set_hang("add2", "sleep")
@@ -220,7 +223,5 @@ def test_a_killed_member_does_not_time_out_what_it_has_applied(members):
     assert add(cluster, 2) == 3
     leader.kill()
     leader.start()
-    set_hang(f"add2-{leader.pid}", "sleep")
-    wait_for_exit(leader, "did not time out before")
-    leader.start()
+    set_hang(f"add2-{leader.pid}", "slow")
     assert get(cluster) == 3

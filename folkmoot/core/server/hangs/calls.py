@@ -22,6 +22,8 @@ class Purpose(enum.Enum):
     """A command, a query, or a hook that does not save or restore state."""
     SNAPSHOT = enum.auto()
     """Saving or restoring state, which may take any time if the state is large."""
+    REPLAY = enum.auto()
+    """An operation that has returned in an earlier run, so it is at worst slow."""
     IMPORT = enum.auto()
 
 
@@ -87,9 +89,18 @@ class MachineCode:
                 is_in_server = True
                 if module in _SNAPSHOT_MODULES or frame.f_code.co_name in _SNAPSHOT_FUNCTIONS:
                     purpose = Purpose.SNAPSHOT
+                elif _replays_finished_entry(frame):
+                    purpose = Purpose.REPLAY
             elif is_in_server and self.owns(frame) and is_folkmoot(stack[position - 1]):
                 return Call(frame, purpose)
         return None
+
+
+def _replays_finished_entry(frame: FrameType) -> bool:
+    if frame.f_code.co_qualname != "Multiplexer.apply":
+        return False
+    state = frame.f_locals.get("self")  # the frame may have ended since it was sampled
+    return state is not None and state.entry in state.finished
 
 
 def stack_of(frame: FrameType | None) -> list[FrameType]:

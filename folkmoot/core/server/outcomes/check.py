@@ -86,6 +86,8 @@ class ReplayCheck:
         """The index up to which the records show that this member has applied its log, or 0."""
         records = [one for one in records if state.index < one[0] <= self.last_index]
         self._records = {one[0]: one for one in records}
+        if previous:
+            self._refine_finished(store)
         # Only the latest digest of each resource is compared, so the check costs at most as much
         # as one snapshot, however long the server has run.
         latest = {number: (one[0], digest) for one in records for number, digest in one[4]}
@@ -108,6 +110,14 @@ class ReplayCheck:
         self._to_accept = (
             _ACCEPT_ALONE.format(store.outcomes.path) if is_sole else _ACCEPT_IN_CLUSTER
         )
+
+    def _refine_finished(self, store: LogStore) -> None:
+        """Correct `Multiplexer.finished` from the records. Changed code may hang at any entry."""
+        finished = self._state.finished
+        applied_here = max(self.last_index, min(finished.last_index, store.applied[0]))
+        finished.last_index = 0 if self._changes else applied_here
+        for _, _, _, faults, _ in self._records.values():
+            finished.excluded.update(index for index, _ in faults)
 
     def compare(self, batch: Batch, applied: Applied) -> Digests:
         """Compare the batch that was just applied, and return the digests that this computed.

@@ -119,6 +119,21 @@ class EarlierFaults:
         return bool(index >= self._first.get(resource, math.inf))
 
 
+class FinishedEntries:
+    """The log indexes whose calls into machines are known to have returned in an earlier run.
+
+    Their replay has no time limit: interrupting it could only keep the server from starting.
+    """
+
+    def __init__(self) -> None:
+        self.last_index = 0
+        self.excluded: set[int] = set()
+        """The indexes at which a call failed, possibly because it was interrupted."""
+
+    def __contains__(self, index: int) -> bool:
+        return index <= self.last_index and index not in self.excluded
+
+
 class KnownFault(Exception):
     """Raised instead of making a machine call that is known to have failed."""
 

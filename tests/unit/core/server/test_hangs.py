@@ -14,11 +14,13 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.maintenance.rescue import RescueKeeper
 from folkmoot.core.server.hangs import watch
 from folkmoot.core.server.hangs.limit import CallLimit
+from folkmoot.core.server.outcomes import check
 from folkmoot.core.state.apply_results import Found
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.machine_faults.hung_queries import RESEND_S, HungQueries
 from folkmoot.core.state.machine_faults.votes import Findings
+from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support import hanging
 from tests.support.hanging import Hanging, set_hang
@@ -155,18 +157,54 @@ async def test_saving_and_restoring_have_no_limit(limit, tmp_path):
         assert await get(cluster) == 1
 
 
-async def test_an_entry_that_was_applied_never_becomes_a_fault(tmp_path):
-    async def run(limit_s, action):
-        with CallLimit(limit_s) as limit:
-            limit.code.add([Hanging])
-            async with folkmoot.open(tmp_path / "data", machines=[Hanging]) as cluster:
-                return await action(cluster)
+async def run(directory, limit_s, action):
+    with CallLimit(limit_s) as limit:
+        limit.code.add([Hanging])
+        async with folkmoot.open(directory / "data", machines=[Hanging]) as cluster:
+            return await action(cluster)
 
-    await run(LIMIT_S, lambda cluster: add(cluster, 2))
+
+async def test_an_entry_that_was_applied_never_becomes_a_fault(tmp_path, monkeypatch):
+    await run(tmp_path, LIMIT_S, lambda cluster: add(cluster, 2))
     set_hang("add2", "slow")
+    monkeypatch.setattr(check, "changed_parts", lambda *_: {"code"})
     with pytest.raises(MachineFault, match="FOLKMOOT_MACHINE_TIMEOUT_S=0"):
-        await run(LIMIT_S / 2, get)
-    assert await run(0, get) == 2
+        await run(tmp_path, LIMIT_S / 2, get)
+    assert await run(tmp_path, 0, get) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("place", "missing"),  # 0.7.0 writes no `outcomes`, and a killed server no `applied`
+    [("add2", "outcomes"), ("add2", "applied"), ("constructor", "outcomes")],
+)
+async def test_a_call_that_has_finished_before_has_no_limit(tmp_path, place, missing):
+    async def read_and_hang(cluster):
+        assert await get(cluster) == 2
+        with pytest.raises(folkmoot.ResourceBroken, match="MachineTimeout"):
+            await add(cluster, 3)
+
+    await run(tmp_path, 0, lambda cluster: add(cluster, 2))
+    (tmp_path / "data" / missing).unlink()
+    set_hang(place, "slow")
+    set_hang("add3", "sleep")
+    assert await run(tmp_path, LIMIT_S / 2, get) == 2
+    await run(tmp_path, LIMIT_S / 2, read_and_hang)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["add2", "constructor"])
+async def test_a_call_that_was_interrupted_is_interrupted_again(tmp_path, monkeypatch, place):
+    async def hang(cluster):
+        await cluster.counter("first").add()
+        monkeypatch.setattr(Findings, "next_report", lambda *_: None)  # no verdict skips the call
+        monkeypatch.setattr(ResourceTypes, "check_machine", lambda *_: None)  # admit the command
+        with pytest.raises(folkmoot.CommandError, match="MachineTimeout"):
+            await add(cluster, 2)
+
+    set_hang(place, "sleep")
+    await run(tmp_path, LIMIT_S, hang)
+    assert await run(tmp_path, LIMIT_S, lambda cluster: cluster.counter("first").get()) == 1
 
 
 async def test_an_embedded_server_logs_the_stack_once(monkeypatch, caplog):
