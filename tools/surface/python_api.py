@@ -23,8 +23,12 @@ PROTOCOLS = {
     f"__{name}__"
     for name in ("enter", "aenter", "iter", "aiter", "next", "anext", "call", "getitem", "len")
 }
-OPTIONAL = ("channels", "limits")
-"""Integrations that need the library of the same name, which the quick suite does not install."""
+OPTIONAL = (
+    "folkmoot.integrations.channels",
+    "folkmoot.integrations.limits",
+    "folkmoot.testing.django",
+)
+"""Modules that need the library of the same name, which the quick suite does not install."""
 
 
 def names():
@@ -96,9 +100,10 @@ def _exported():
     for module in reference.MODULES:
         yield from ((module, name) for name in import_module(module).__all__)
     yield from ((entry.module, entry.name) for entry in reference.entries())
-    for found in pkgutil.iter_modules(import_module("folkmoot.integrations").__path__):
-        if found.name[0] != "_" and (found.name not in OPTIONAL or find_spec(found.name)):
-            module = f"folkmoot.integrations.{found.name}"
+    found = pkgutil.iter_modules(import_module("folkmoot.integrations").__path__)
+    integrations = [f"folkmoot.integrations.{one.name}" for one in found if one.name[0] != "_"]
+    for module in [*integrations, "folkmoot.testing.django"]:
+        if module not in OPTIONAL or find_spec(module.rpartition(".")[2]):
             for name, value in inspect.getmembers(import_module(module), callable):
                 if name[0] != "_" and getattr(value, "__module__", "") == module:
                     yield module, name

@@ -12,7 +12,7 @@ from tools.surface import python_api, record
     "omitted", [python_api.OPTIONAL, pytest.param((), marks=pytest.mark.slow)], ids=["quick", "all"]
 )
 def test_recorded_surface_is_intact(omitted):
-    prefixes = tuple(f"folkmoot.integrations.{name}:" for name in omitted)
+    prefixes = tuple(f"{module}:" for module in omitted)
     old = {key: facts for key, facts in record.recorded().items() if not key.startswith(prefixes)}
     kinds = {name.split()[0] for name in old}
     assert kinds >= {"folkmoot:open", "command", "setting", "status", "route", "metric"}
