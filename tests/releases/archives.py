@@ -8,6 +8,7 @@ ef5a9e7b                 MANIFEST 2
 0.5.0                    MANIFEST 3 at feature level 4
 0.6.0                    MANIFEST 3 at feature level 5
 0.7.0                    MANIFEST 3 at feature level 6
+0.8.0                    MANIFEST 3 at feature level 7, with `outcomes` and the past in `rescue`
 """
 
 import json
@@ -16,10 +17,15 @@ from pathlib import Path
 
 import pytest
 
+import folkmoot
+
 HERE = Path(__file__).parent
 RECORDED = HERE.parent / "data/releases"
 ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("*.tar.xz"))
-NEWEST = max((one for one in ARCHIVES if "." in one), key=lambda one: [*map(int, one.split("."))])
+PREVIOUS_RELEASE = max(
+    (one for one in ARCHIVES if "." in one and one != folkmoot.__version__),
+    key=lambda one: [*map(int, one.split("."))],
+)
 
 
 def recorded_as(commit):
@@ -30,7 +36,9 @@ def recorded_as(commit):
 def older_ones_rotate(releases):
     """Return parameters that test the previous release in every run, and the others in turn."""
     return [
-        pytest.param(one, marks=() if recorded_as(one) == NEWEST else pytest.mark.rotating)
+        pytest.param(
+            one, marks=() if recorded_as(one) == PREVIOUS_RELEASE else pytest.mark.rotating
+        )
         for one in releases
     ]
 

@@ -23,6 +23,7 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import anyio
 import anyio.abc
@@ -43,6 +44,7 @@ IS_SINCE_0_4 = hasattr(folkmoot.Cluster, "codec_of")
 IS_SINCE_0_5 = hasattr(folkmoot.Cluster, "lease")
 IS_SINCE_0_6 = hasattr(folkmoot.ClientConfig(), "count_downtime")
 IS_SINCE_0_7 = hasattr(folkmoot.ClientConfig(), "span_names")
+IS_SINCE_0_8 = hasattr(folkmoot.NodeConfig(), "machine_timeout_s")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -340,6 +342,33 @@ async def owned_since_0_7(cluster: folkmoot.Cluster, part: str) -> dict[str, Any
     }
 
 
+async def _write_since_0_8(cluster: folkmoot.Cluster, part: str) -> None:
+    """Ensure the expiry of a new key, a permanent one, and one that already expires."""
+    counts = cluster.counter_map(f"{part}/ensured")
+    await counts.set("permanent", 10)
+    await counts.set("expiring", 20, ttl=HOUR_S)
+    for key in ("new", "permanent", "expiring"):
+        await counts.add(key, ttl=5 * HOUR_S, ensure_expiry=True)
+
+
+async def read_since_0_8(cluster: folkmoot.Cluster, part: str) -> dict[str, list[int]]:
+    """Return the value of each of those keys, and the hours that it has left."""
+    counts = cluster.counter_map(f"{part}/ensured")
+    entries = {key: await counts.entry(key) for key in await counts.keys()}
+    return {key: [one.value, round(one.ttl / HOUR_S)] for key, one in entries.items()}
+
+
+async def _delete_by_prefix(url: str, part: str) -> int:
+    """Delete an unused map but not a watched one. Return a log index at which both existed."""
+    async with folkmoot.open(url) as cluster:
+        await cluster.map(f"{part}/bulk/unused").set("key", "deleted")
+    async with folkmoot.open(url) as cluster, cluster.map(f"{part}/bulk/open").watch():
+        index = await cluster.map(f"{part}/bulk/open").set("key", "kept")
+        options = "--prefix", f"{part}/bulk/", "--yes", f"--url={url}"
+        await anyio.run_process([*PROGRAM, "resource", "delete", *options], stderr=None)
+    return index
+
+
 async def read_expiry_times(url: str) -> dict[str, list[float]]:
     """Return the `expires_at` values of each part. Only an export reports them exactly."""
     done = await anyio.run_process([*PROGRAM, "export", "--prefix=wall/", f"--url={url}"])
@@ -453,6 +482,8 @@ async def _fill(
                 revisions[part] = await _write_since_0_6(cluster, part)
             if IS_SINCE_0_7:
                 await _write_since_0_7(cluster, part)
+            if IS_SINCE_0_8:
+                await _write_since_0_8(cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -475,6 +506,8 @@ async def _fill(
         if IS_SINCE_0_7:
             found["data since 0.7"] = {part: await read_since_0_7(cluster, part) for part in PARTS}
             found["owned since 0.7"] = {one: await owned_since_0_7(cluster, one) for one in PARTS}
+        if IS_SINCE_0_8:
+            found["data since 0.8"] = {part: await read_since_0_8(cluster, part) for part in PARTS}
         found["histories"] = {
             part: [since, await read_since_0_6(cluster, part, since)]
             for part, since in revisions.items()
@@ -515,17 +548,21 @@ async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
     ]
     save = [*PROGRAM, "snapshot", "save", "backup.fm", "--url", url]
     offers: dict[str, str] = {}
+    before_deletion: dict[str, int] = {}
 
     async def compact() -> None:
         for part in PARTS:
             if IS_SINCE_0_2:
                 await _join_and_leave(url)
                 offers[part] = await _offer(url, part)
+            if IS_SINCE_0_8:
+                before_deletion[part] = await _delete_by_prefix(url, part)
             if part == "snapshot" and HAS_BACKUPS:
                 await anyio.run_process(save, cwd=work, stderr=None)
 
     try:
-        return {**await _fill(url, compact, lambda: _copy(work, kept)), "offers": offers}
+        found = await _fill(url, compact, lambda: _copy(work, kept))
+        return {**found, "offers": offers, "before deletion": before_deletion}
     finally:
         for server in servers:
             server.kill()
@@ -559,7 +596,7 @@ async def _join_and_leave(url: str) -> None:
 
 def _copy(work: Path, kept: Path) -> None:
     """Nothing is written at this moment, so the copy is what a kill would leave."""
-    omitted = "LOCK", "*.toml", "certs", "trust", ".shared"
+    omitted = "LOCK", "*.toml", "*.token", "certs", "trust", ".shared"
     shutil.copytree(work, kept, ignore=shutil.ignore_patterns(*omitted))
 
 
@@ -574,13 +611,29 @@ async def _secured(work: Path, kept: Path) -> None:
         token = (await run("token issue cron --days 3650")).strip()
         await run("access on")
         config = folkmoot.ClientConfig(session_timeout_s=HOUR_S)
-        async with folkmoot.open(url, config=config, tls=work / "trust", token=token) as cluster:
-            await cluster.lock("jobs/lock").acquire()
+        credentials, token_file = {"tls": work / "trust", "token": token}, work / "cron.token"
+        if IS_SINCE_0_8:
+            token_file.write_text(token)
+            tls = folkmoot.TlsConfig(directory=str(work / "trust"), token_file=str(token_file))
+            config, credentials = attrs.evolve(config, tls=tls), {}
+        async with folkmoot.open(url, config=config, **credentials) as cluster:
+            held = await cluster.lock("jobs/lock").acquire()
             await run("snapshot save backup.fm")
+            if IS_SINCE_0_8:
+                await _renew_token(run, token_file)
+                assert (await cluster.lock("jobs/lock").describe()).holder.token == held.token
             await cluster.map("jobs/map").set("key", "behind the snapshot")
             (work / "policy.json").write_text(await run("--json access ls"))
             await anyio.sleep(0.5)
             _copy(work, kept)
+
+
+async def _renew_token(run: Callable[[str], Awaitable[str]], token_file: Path) -> None:
+    """Replace the only token, and revoke it once its client has had time to switch."""
+    (old_id,) = re.findall(r'"id": ?"(\w+)"', await run("--json token ls"))
+    await anyio.Path(token_file).write_text(await run("token issue cron --days 3650"))
+    await anyio.sleep(8)
+    await run(f"token revoke {old_id}")
 
 
 @contextlib.asynccontextmanager
@@ -626,6 +679,16 @@ async def _unsynced(work: Path, kept: Path) -> dict[str, int]:
             return {"token": held.token}
 
 
+async def _encrypted_outcomes(work: Path, kept: Path) -> None:
+    """Stop an encrypted node cleanly, so that `outcomes` has the digest of a custom machine."""
+    await anyio.Path(work).mkdir()
+    await anyio.run_process([*PROGRAM, "keyring", "init", "keyring"], cwd=work)
+    with mock.patch.dict(os.environ, FOLKMOOT_STORAGE_KEYRING=str(work / "keyring")):
+        async with folkmoot.open(work / "data", machines=[Tally]) as cluster:
+            await cluster.resource(Tally, "own").command("note", "word")
+    _copy(work, kept)
+
+
 async def main(archive: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         work, kept = Path(folder), Path(folder) / "kept"
@@ -642,6 +705,8 @@ async def main(archive: str) -> None:
             await _secured(work / "secured", kept / "secured")
         if IS_SINCE_0_7:
             found["unsynced"] = await _unsynced(work / "unsynced", kept / "unsynced")
+        if IS_SINCE_0_8:
+            await _encrypted_outcomes(work / "outcomes", kept / "outcomes")
         if not IS_SINCE_0_1:
             await _large_batches(work / "large-batches", kept / "large-batches")
         (kept / "expected.json").write_text(json.dumps(found, indent=1))

@@ -4,7 +4,7 @@
 
 The logs are those of simulated runs, so many that each command of each primitive has its turn. With
 each batch goes a digest of the whole state behind it: resources, deadlines, and sessions with their
-answers and events.
+answers and events. One more log has the entries that the simulator never writes.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from unittest import mock
 import attrs
 
 from folkmoot.core.config import LimitsConfig, replicated_limits, with_replicated_limits
-from folkmoot.core.protocol.batch import Batch, decode_batch
+from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
+from folkmoot.core.state.sessions import encode_open
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack, unpack
 from tests.search.sim.checks import Step
@@ -28,6 +29,7 @@ from tests.search.sim.checks.sessions import CountedOnce
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import simulate
 from tests.search.sim.watched import WatchedMultiplexer
+from tests.support.core.scratch import Log
 
 RUNS_MIN, RUNS_MAX = 24, 60
 DIGEST_BYTES = 4
@@ -106,6 +108,30 @@ def record(seed: int, used: Callable[[tuple[str, str]], None] = lambda _: None) 
     return OldLog(limits, batches, [*_digests(limits, batches)])
 
 
+def record_scripted() -> OldLog:
+    """Delete a resource once it is unused, and move a session to a renewed token."""
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    log.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": dict(log.registry.levels)})))
+    root, user = log.client(identity="client/root"), log.client()
+
+    counter = user.open("counter", "counter")
+    user.do(counter, "add", 1)
+    assert root.do(0, "delete_unused", counter) == "session"
+    user.close()
+    assert root.do(0, "delete_unused", counter) is None
+
+    old, new, unknown = (bytes([number]) * 32 for number in range(3))
+    ids = [root.do(0, "add_token", "client/cron", digest, 1 << 35) for digest in (old, new)]
+    for digest in (old, new, unknown):
+        log.batch(encode_open(b"secret", 1000, "cron", identity="client/cron", token_hash=digest))
+    assert log.mux.sessions.by_secret(b"secret").token_hash == new
+    for token_id in ids:
+        assert root.do(0, "revoke_tokens", token_id) == [token_id]
+
+    limits = replicated_limits(log.limits)
+    return OldLog(limits, log.batches, [*_digests(limits, log.batches)])
+
+
 def save(path: Path, logs: Iterable[OldLog]) -> None:
     """Write logs to a file."""
     path.write_bytes(lzma.compress(pack([attrs.asdict(one) for one in logs])))
@@ -117,4 +143,4 @@ def load(path: Path) -> list[OldLog]:
 
 
 if __name__ == "__main__":
-    save(Path(sys.argv[1]), record_all())
+    save(Path(sys.argv[1]), [record_scripted(), *record_all()])

@@ -21,6 +21,7 @@ ADDRESS = "127.0.0.1:1"
 """A placeholder, which `load` replaces."""
 PROTOCOL = 3
 """The latest without frames, whose lengths would change with the address."""
+TOKEN_FILE = "cron.token"
 
 PROXIES = {
     "barrier": {"parties": 2},
@@ -70,8 +71,17 @@ def samples():
     return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
 
 
-def write(path):
-    encoded = {name: base64.b16encode(data).decode() for name, data in samples().items()}
+def samples_with_new_settings():
+    """Return pickles that earlier releases refuse, because they lack one of the settings."""
+    if not hasattr(getattr(folkmoot.ClientConfig(), "tls", None), "token_file"):
+        return {}
+    tls = folkmoot.TlsConfig(directory="certificates", token_file=TOKEN_FILE)
+    return {"setting token_file": pickle.dumps(folkmoot.ClientConfig(tls=tls), PROTOCOL)}
+
+
+def write(path, chosen=None):
+    chosen = chosen or samples() | samples_with_new_settings()
+    encoded = {name: base64.b16encode(data).decode() for name, data in chosen.items()}
     Path(path).write_bytes(lzma.compress(json.dumps(encoded).encode()))
 
 
@@ -114,11 +124,12 @@ def use(path, url):
         keeps_the_server.wait_ready()
         for name, data in read(path).items():
             api, kind = name.split()
-            thing = load(data, url)
-            if api == "sync":
-                assert request(kind, thing), name
+            if name == "setting token_file":
+                assert pickle.loads(data).tls.token_file == TOKEN_FILE
+            elif api == "sync":
+                assert request(kind, load(data, url)), name
             else:
-                assert asyncio.run(request_async(kind, thing)), name
+                assert asyncio.run(request_async(kind, load(data, url))), name
             print(name)
 
 

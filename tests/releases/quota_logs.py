@@ -1,8 +1,8 @@
 """Logs in which quotas refuse and defer commands. The simulator's stores are too small for that.
 
-Release 0.7.0 recorded `0.7.0-quotas.logs.xz`, with its checkout on the path:
+Record them at the newest feature level whenever a release changes how quotas are checked:
 
-    PYTHONPATH=OLD python -P tests/releases/quota_logs.py tests/data/releases/0.7.0-quotas.logs.xz
+    python -m tests.releases.quota_logs tests/data/releases/VERSION-quotas.logs.xz
 """
 
 import sys

@@ -14,7 +14,7 @@ from tests.releases.old_processes import old_environment  # noqa: F401 - a fixtu
 from tests.support.gateway.harness import problem, process
 from tests.support.servers import ready_cluster
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.rotating, pytest.mark.timeout(180)]
 
 
 @pytest.fixture(scope="module")

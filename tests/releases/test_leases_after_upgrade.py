@@ -20,7 +20,7 @@ from tests.releases.old_processes import (  # noqa: F401 - two fixtures
     wait_caught_up,
 )
 
-pytestmark = [pytest.mark.anyio, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.anyio, pytest.mark.rotating, pytest.mark.timeout(180)]
 
 ADVICE = "leases need feature level 4: upgrade all servers first"
 

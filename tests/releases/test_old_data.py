@@ -106,13 +106,24 @@ async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
         assert await old_data.read_since_0_4(cluster, part) == expected["data since 0.4"][part]
         if data := expected.get("data since 0.7"):
             assert await old_data.read_since_0_7(cluster, part) == data[part]
+        if data := expected.get("data since 0.8"):
+            assert await old_data.read_since_0_8(cluster, part) == data[part]
     if url:
         times = {part: expected["expiry times"][part] for part in parts}
         assert await old_data.read_expiry_times(url) == times
 
 
+async def bulk_values(cluster, part):
+    return [await cluster.map(f"{part}/bulk/{name}").get("key") for name in ("open", "unused")]
+
+
+async def snapshot(*arguments):
+    line = ["snapshot", *map(str, arguments), f"--machine={MACHINE}"]
+    assert await anyio.to_thread.run_sync(app.run, line) == 0
+
+
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"} <= {*ARCHIVES}
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"} <= {*ARCHIVES}
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
@@ -131,6 +142,8 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
     oldest = "0.6.0" if expected["embedded"].get("histories") else "0.5.0"
     if "data since 0.7" in expected["embedded"]:
         oldest = "0.7.0"
+    if "data since 0.8" in expected["embedded"]:
+        oldest = "0.8.0"
     config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
     async with folkmoot.Node(config, machines=[Tally]) as node:
         assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == oldest
@@ -139,10 +152,6 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
 @pytest.mark.every_run
 async def test_the_directories_and_backups_of_servers_open(tmp_path, expected, monkeypatch):
     """Read them all in this process, because the tests with real servers rotate."""
-
-    async def snapshot(*arguments):
-        line = ["snapshot", *map(str, arguments), f"--machine={MACHINE}"]
-        assert await anyio.to_thread.run_sync(app.run, line) == 0
 
     async def restore(work):
         await snapshot("save", work / "saved.fm", f"--data={work / 'node-1'}")
@@ -155,6 +164,8 @@ async def test_the_directories_and_backups_of_servers_open(tmp_path, expected, m
         async with folkmoot.open(directory, machines=[Tally]) as cluster:
             for part in PARTS if directory.name == "saved" else PARTS[:1]:
                 assert await read(cluster, part) == expected[directory.parent.name]["data"][part]
+                if expected[directory.parent.name].get("before deletion"):
+                    assert await bulk_values(cluster, part) == ["kept", None]
 
     async with anyio.create_task_group() as tasks:
         for directory in [*await restore(tmp_path / "one"), *await restore(tmp_path / "three")]:
@@ -171,6 +182,49 @@ async def test_tokens_rise_after_the_loss_of_an_unsynced_tail(tmp_path: Path) ->
         assert await cluster.counter("synced").get() == 7
         async with cluster.lock("lost").hold(timeout=5) as held:
             assert held.token > lost + 1024  # beyond the longest tail
+
+
+async def test_the_past_before_the_snapshot_can_be_saved(tmp_path):
+    index = extract("0.8.0", tmp_path)["one"]["before deletion"]["snapshot"]
+    backup, data = tmp_path / "past.fm", tmp_path / "one/node-1"
+    assert [*data.glob("rescue/*.past")]
+    await snapshot("save", backup, f"--data={data}", f"--before={index + 1}")
+    await snapshot("restore", backup, f"--data-dir={tmp_path / 'past'}", "--embedded")
+    async with folkmoot.open(tmp_path / "past", machines=[Tally]) as cluster:
+        assert await bulk_values(cluster, "snapshot") == ["kept", "deleted"]
+
+
+class StrictTally(Tally):
+    folkmoot_strict_replay = True
+
+
+class RejectingTally(Tally):
+    @folkmoot.command
+    def note(self, context: folkmoot.Context, word: str) -> int:
+        raise folkmoot.ConditionFailed("no more words")
+
+
+class ShoutingTally(StrictTally):
+    @folkmoot.command
+    def note(self, context: folkmoot.Context, word: str) -> int:
+        return super().note(context, word.upper())
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_encrypted"), [(RejectingTally, False), (ShoutingTally, True)]
+)
+async def test_a_replay_is_compared_with_the_recorded_outcomes(tmp_path, changed, is_encrypted):
+    extract("0.8.0", tmp_path)
+    config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
+    if is_encrypted:
+        assert Tally.type_name.encode() not in (tmp_path / "outcomes/data/outcomes").read_bytes()
+        storage = folkmoot.StorageConfig(keyring=str(tmp_path / "outcomes/keyring"))
+        config = folkmoot.NodeConfig(data_dir=str(tmp_path / "outcomes/data"), storage=storage)
+    with pytest.raises(folkmoot.ReplayMismatch):
+        async with folkmoot.Node(config, machines=[changed]):
+            pass
+    async with folkmoot.Node(config, machines=[StrictTally]):
+        pass
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])

@@ -10,10 +10,15 @@ import folkmoot
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.releases import old_logs
-from tests.releases.archives import RECORDED
+from tests.releases.archives import PREVIOUS_RELEASE, RECORDED
+
+LOGS = [
+    pytest.param(path, marks=() if path.name.startswith(PREVIOUS_RELEASE) else pytest.mark.rotating)
+    for path in sorted(RECORDED.glob("*.logs.xz"))
+]
 
 
-@pytest.mark.parametrize("path", sorted(RECORDED.glob("*.logs.xz")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", LOGS, ids=lambda path: path.name)
 def test_old_logs_do_what_they_did(path: Path) -> None:
     for number, log in enumerate(old_logs.load(path)):
         batch = log.first_difference()

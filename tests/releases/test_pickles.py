@@ -46,7 +46,7 @@ def test_pickles_of_every_release_work(name, tmp_path):
 
 @pytest.mark.parametrize("release", older_ones_rotate(PREVIOUS), indirect=True)
 def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):  # noqa: F811
-    pickles.write(tmp_path / "pickles")
+    pickles.write(tmp_path / "pickles", pickles.samples())
     check_usable(tmp_path / "pickles", tmp_path, old_environment)
 
 
