@@ -37,7 +37,7 @@ from tests.support.storage.harness import (
     lose_power,
     open_log,
 )
-from tests.support.storage.transfers import Transfer, install, receive
+from tests.support.storage.transfers import Transfer, begun, install, receive
 
 MEMBER = attrs.evolve(OWNER, cluster_id=b"c" * 16, is_founded=True)
 NEWCOMER = attrs.evolve(MEMBER, directory_id=b"joined once more")
@@ -320,3 +320,21 @@ def test_the_first_of_the_highest_claims_in_a_tail_is_found_wherever_it_lies() -
     nine, five = (encode_record(tag, 0, durable, b"")[0] for durable in (9, 5))
     assert highest_claim(b"\x01" + nine, tag) == (9, 1)
     assert highest_claim(five + nine + five + nine, tag) == (9, RECORD_BYTES)
+
+
+@pytest.mark.parametrize(("excess_bytes", "is_dropped"), [(0, False), (1, True)])
+def test_a_start_drops_retained_log_that_is_too_large(excess_bytes, is_dropped, monkeypatch):
+    files = MemoryFiles()
+    compactor = begun(1, files, keys=1, record_bytes=30, kinds=("set",))
+    compactor.write(20)
+    while compactor.store._log.active.first_index != compactor.history.index:
+        compactor.store.roll()  # until the snapshot's last entry has a segment to itself
+        compactor.write()
+    compactor.compact()
+    compactor.store.close()
+    *retained, active = manifest.load_manifest(files).segments
+    retained_bytes = sum(one.end for one in retained)
+    monkeypatch.setattr(recovery, "CHEAP_LOG_BYTES", retained_bytes - excess_bytes)
+    open_log(files)
+    expected = (active,) if is_dropped else (*retained, active)
+    assert manifest.load_manifest(files).segments == expected

@@ -6,6 +6,7 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log.segment import (
     HEADER_BYTES,
     RECORD_BYTES,
@@ -70,3 +71,10 @@ def test_damage_that_comes_later_is_found_by_who_reads_the_record(at: int, is_cu
     files.flip_bit(FIRST, HEADER_BYTES + RECORD + at)
     with pytest.raises(StorageCorrupt, match=f"{FIRST} at offset {HEADER_BYTES + RECORD}: "):
         log.write(truncate_after=2) if is_cut else log.all()
+
+
+@pytest.mark.parametrize("keys", [[], [Key(b"k" * 32)]], ids=["plain", "encrypted"])
+def test_a_batch_is_legible_on_disk_only_without_a_key(keys) -> None:
+    files = MemoryFiles(keyring=Keyring(keys))
+    Log(files).commit([batch(1)], term=1)
+    assert (bytes(batch(1).data) in files.contents()[FIRST]) == (not keys)
