@@ -31,6 +31,7 @@ WORKLOADS = {
     "C64w": ("write", 64),
     "C64r": ("read", 64),
     "C64l": ("lock", 64),
+    "C64c": ("contend", 64),
     "C500w": ("write", 500),
 }
 LOOP_OPTIONS = {"use_uvloop": find_spec("uvloop") is not None}
@@ -66,12 +67,13 @@ def _request_run(client: subprocess.Popen[str], seconds: float) -> None:
 
 
 class Worker:
-    """A client with its own connection, session, key and lock."""
+    """A client with its own connection, session, key and lock, and a lock that all share."""
 
     def __init__(self, cluster: folkmoot.Cluster, number: int) -> None:
         self._key = f"k{number:06d}"
         self._map = cluster.map("connections")
         self._lock = cluster.lock(f"lock/{self._key}")
+        self._contended = cluster.lock("contended")
 
     async def write(self) -> None:
         await self._map.set(self._key, VALUE)
@@ -81,6 +83,10 @@ class Worker:
 
     async def lock(self) -> None:
         async with self._lock.hold(timeout=10):
+            pass
+
+    async def contend(self) -> None:
+        async with self._contended.hold(timeout=10):
             pass
 
     async def repeat(self, operation: str, deadline: float, latencies: list[float]) -> None:

@@ -21,6 +21,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import folkmoot.sync
+from benchmarks.harness import report
 from benchmarks.harness.processes import busy_percent, processor_name, rss_mib
 from benchmarks.harness.systems import NODES, Etcd, Folkmoot, missing_go, wait_for
 from folkmoot.system.descriptors import raise_limit
@@ -79,15 +80,10 @@ def compare(
                 [load, address, f"{seconds}s"], input=json.dumps(requests), text=True
             )
             results[system].append(json.loads(output))
-    for system, runs in results.items():
-        rate, p99 = (statistics.median(run[name] for run in runs) for name in ("per_s", "p99_ms"))
-        print(f"{workload:7}{system:9}{rate:8,.0f}/s  p99 {p99:.0f} ms")
-    ratios = sorted(
-        ours["per_s"] / theirs["per_s"] for ours, theirs in zip(*results.values(), strict=True)
-    )
-    print(
-        f"{workload:7}ratio {statistics.median(ratios):.2f}x ({ratios[0]:.2f} to {ratios[-1]:.2f})"
-    )
+    ours, theirs = ([run["per_s"] for run in runs] for runs in results.values())
+    p99 = [statistics.median(run["p99_ms"] for run in runs) for runs in results.values()]
+    title = f"{workload} per second (p99 {p99[0]:.0f} ms against {p99[1]:.0f} ms)"
+    print(report.peer_lines(title, ours, {"etcd": theirs}))
 
 
 def memory_with_streams(url: str, address: str, pid: int) -> float:
@@ -125,6 +121,7 @@ def main() -> None:
         ours.leader()
         address, pid = stack.enter_context(gateway(ours.address()))
         addresses = {"folkmoot": address, "etcd": wait_for(lambda: etcd_leader(etcd), "etcd")}
+        print(report.PEERS_HEADER)
         for workload in ("writes", "reads"):
             compare(root / "load", addresses, workload, options.seconds, options.rounds)
         memory = memory_with_streams(ours.address(), address, pid)

@@ -1,14 +1,13 @@
 """Measure map history on three servers, beside etcd if installed.
 
 Run it with `python -m benchmarks.features.history`.
-Each figure is the median of alternating rounds. Values have 100 bytes.
+Each figure is the mean of alternating rounds. Values have 100 bytes.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import statistics
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -17,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness import workloads
+from benchmarks.harness import report, workloads
 from benchmarks.harness.client import EtcdAdapter, FolkmootAdapter
 from benchmarks.harness.systems import Etcd, Folkmoot, System
 
@@ -81,13 +80,11 @@ async def prepare_etcd_replay(adapter: Any) -> Measure:
 
 
 async def compare(title: str, rounds: int, measures: dict[str, Measure]) -> None:
-    """Print each rate, and the median and range of its per-round ratios to the first."""
+    """Print each rate beside the first."""
     found = [[await measure() for measure in measures.values()] for _ in range(rounds)]
-    for column, name in enumerate(measures):
-        one = statistics.median(rates[column] for rates in found)
-        ratios = [rates[column] / rates[0] for rates in found]
-        spread = f"{statistics.median(ratios):6.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        print(f"{title:24} {name:18} {one:10,.0f}/s {spread}", flush=True)
+    (first, baseline), *others = zip(measures, zip(*found, strict=True), strict=True)
+    for name, rates in others or [(first, baseline)]:
+        print(report.peer_lines(f"{title}, {name}", rates, {first: baseline}), flush=True)
 
 
 async def compare_replays(address: str, etcd: str, rounds: int) -> None:
@@ -114,6 +111,7 @@ async def run(options: argparse.Namespace, address: str, etcd: str = "") -> None
         "history": partial(connect, address, "kept", CHANGES),
     }
     theirs = {"etcd": lambda: EtcdAdapter().connect(etcd)} if etcd else {}
+    print(report.PEERS_HEADER)
     for name in options.workloads:
         if name == "replay":
             await compare_replays(address, etcd, options.rounds)

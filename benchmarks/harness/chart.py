@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from statistics import median
-
 from benchmarks.harness.report import WORKLOADS, Results
 
-WIDTH, LEFT, PLOT, ROW = 760, 250, 320, 26
+WIDTH, LEFT, PLOT, ROW = 760, 270, 300, 26
 # The background is opaque because a page's theme can differ from the browser's.
 STYLE = """
 svg { --paper: #fff; --ink: #1f2328; --faster: #26a69a; --slower: #e8853d }
@@ -41,7 +39,7 @@ def draw(results: Results, groups: dict[str, list[str]]) -> str:
         )
         for name in names:
             y += ROW
-            low, ratio, high = (pick(ratios[name]) for pick in (min, median, max))
+            low, ratio, high = min(ratios[name]), results.ratio("etcd", name), max(ratios[name])
             p99 = " / ".join(results.cell(one, name, "p99_ms") for one in ("folkmoot", "etcd"))
             parts += [
                 _text(LEFT - 10, y, WORKLOADS[name], "end"),
@@ -53,7 +51,7 @@ def draw(results: Results, groups: dict[str, list[str]]) -> str:
             ]
         parts.append(baseline)
     parts.append(_text(LEFT + scale, y + ROW, "etcd = 1", "middle"))
-    parts.append(_text(16, y + ROW, "Bars: median. Lines: range."))
+    parts.append(_text(16, y + ROW, "Bars: all rounds. Lines: range."))
     height = y + ROW + 16
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" '

@@ -1,7 +1,8 @@
-"""A private PostgreSQL server with default settings, for measuring its advisory locks."""
+"""A private PostgreSQL server with default settings, for its advisory locks and writes."""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -38,8 +39,8 @@ def _server() -> Iterator[str]:
 
 
 @contextmanager
-def advisory_lock() -> Iterator[Callable[[], None]]:
-    """Yield a call that acquires and releases a session-level advisory lock."""
+def calls(record: object) -> Iterator[dict[str, Callable[[], object]]]:
+    """Yield calls that take and release a session-level advisory lock, and commit a record."""
     import psycopg
 
     with _server() as folder:
@@ -51,4 +52,12 @@ def advisory_lock() -> Iterator[Callable[[], None]]:
                 cursor.execute("SELECT pg_advisory_lock(%s)", [1])
                 cursor.execute("SELECT pg_advisory_unlock(%s)", [1])
 
-            yield hold
+            cursor.execute("CREATE TABLE users (key text PRIMARY KEY, value text)")
+            upsert = (
+                "INSERT INTO users VALUES (%s, %s) "
+                "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+            )
+            yield {
+                "mutex": hold,
+                "set": lambda: cursor.execute(upsert, ["key", json.dumps(record)]),
+            }

@@ -11,7 +11,6 @@ import re
 import sys
 from functools import reduce
 from pathlib import Path
-from statistics import median
 
 from benchmarks.harness import chart, report
 from benchmarks.harness.report import Results
@@ -23,22 +22,26 @@ PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
 PUBLISHED_SLOW_SYNC = report.RESULTS / "slow-sync.json"
 SYSTEMS = ["folkmoot", "etcd"]
 GROUPS = {
-    "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C500w"],
+    "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C64c", "C500w"],
     "One request at a time, against etcd's Python client": ["W1", "R1", "L1", "E1a"],
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
 HEADLINES = {
-    "Acquire and release a mutex, on `shared://`": [
-        "mutex-redis-default",
-        "mutex",
-        "mutex-postgresql",
-    ],
-    "Lock, write and release, on `shared://`": ["example"],
-    "Lock, write and release, on three servers with TLS": ["example-tls"],
-    "Writes from 64 connections, on three servers": ["C64w"],
+    "One machine, `shared://`": {
+        "mutex": "Acquire and release a mutex",
+        "set": "Durable write",
+        "example": "Lock, write and release",
+    },
+    "Three servers": {
+        "C64w": "Writes from 64 connections",
+        "W2": "Writes from 64 tasks of one client",
+        "C64c": "One lock, contended by 64 connections",
+        "example-tls": "Lock, write and release, over TLS",
+    },
 }
-"""The rows of the README's table, each with one measurement for each of its peers."""
-SLOW_SYNC_ROWS = ["example", "lock", "mutex-redis", "example-default", "mutex-postgresql"]
+"""The sections and rows of the README's table."""
+HEADLINE_PEERS = ["redis", "postgresql", "filelock", "etcd"]
+SLOW_SYNC_ROWS = ["mutex", "lock", "example", "set"]
 WORKLOADS = [name for names in GROUPS.values() for name in names]
 ROWS = [*WORKLOADS, "memory"]
 
@@ -47,46 +50,41 @@ def missing() -> str:
     return Etcd.missing() or missing_go()
 
 
-def verdict(ratio: float, peer: str) -> str:
-    """Describe Folkmoot's rate divided by a peer's in words."""
-    factor = round(max(ratio, 1 / ratio), 1)
-    if factor == 1:
-        return f"As fast as {peer}"
-    return f"{factor:.1f} times {'faster' if ratio > 1 else 'slower'} than {peer}"
+def _peer_cell(results: Results, name: str, product: str) -> str:
+    for peer in ["etcd"] if name in WORKLOADS else report.EVERYDAY[name][1]:
+        if peer.startswith(product):
+            return f"{results.cell(peer, name, 'rate')} ({results.ratio(peer, name):.2f})"
+    return ""
 
 
 def _summary(results: Results, everyday: Results) -> str:
-    lines = ["| Workload | Folkmoot is |", "|---|---|"]
+    systems = [report.NAMES[one] for one in ("folkmoot", *HEADLINE_PEERS)]
+    lines = [report.line("Workload", *systems), "|---|" + "--:|" * len(systems)]
     versions = set()
-    for title, names in HEADLINES.items():
-        verdicts = []
-        for name in names:
-            run, peer = (
-                (results, "etcd") if name in WORKLOADS else (everyday, report.EVERYDAY[name][1])
-            )
-            ratio = median(run.ratios(peer, name))
-            verdicts.append(verdict(ratio, report.NAMES[peer.partition("-")[0]]))
+    for section, titles in HEADLINES.items():
+        lines.append(report.line(f"**{section}**", *[""] * len(systems)))
+        for name, title in titles.items():
+            run = results if name in WORKLOADS else everyday
+            peers = (_peer_cell(run, name, product) for product in HEADLINE_PEERS)
+            lines.append(report.line(title, run.cell("folkmoot", name, "rate"), *peers))
             versions.add(_version(run, name))
-        lines.append(report.line(title, "<br>".join(verdicts)))
     return "\n".join([*lines, "", f"Measured with Folkmoot {' and '.join(sorted(versions))}."])
 
 
-def _workloads_against(*peers: str) -> list[str]:
-    return [name for name, (_, peer) in report.EVERYDAY.items() if peer in peers]
-
-
-def _ratio_table(results: Results, names: list[str]) -> str:
+def _slow_sync_table(results: Results) -> str:
     """Omit the rates, because the host's speed changes between two measurements of a workload."""
     lines = ["| Workload | Peer | Folkmoot ÷ peer (range) |", "|---|---|--:|"]
-    for name in names:
-        title, peer = report.EVERYDAY[name]
-        ratios = report.spread(results.ratios(peer, name))
-        lines.append(report.line(title, report.NAMES[peer], ratios))
+    for name in SLOW_SYNC_ROWS:
+        title, peers = report.EVERYDAY[name]
+        for peer in peers:
+            first = title if peer == peers[0] else ""
+            lines.append(report.line(first, report.NAMES[peer], results.spread(peer, name)))
     return "\n".join(lines)
 
 
-def _table(results: Results, names: list[str]) -> str:
-    return "\n".join([report.EVERYDAY_HEADER, *(report.everyday_line(results, n) for n in names)])
+def _everyday_table(results: Results) -> str:
+    lines = (report.everyday_lines(results, name) for name in report.EVERYDAY)
+    return "\n".join([report.PEERS_HEADER, *lines])
 
 
 def _version(results: Results, workload: str) -> str:
@@ -153,11 +151,8 @@ def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),
             conditions=_conditions(results),
-            redis=_table(everyday, _workloads_against("redis")),
-            others=_ratio_table(
-                everyday, _workloads_against("redis-default", "filelock", "postgresql", "etcd")
-            ),
-            slow_sync=_ratio_table(Results.load(PUBLISHED_SLOW_SYNC), SLOW_SYNC_ROWS),
+            everyday=_everyday_table(everyday),
+            slow_sync=_slow_sync_table(Results.load(PUBLISHED_SLOW_SYNC)),
             everyday_conditions=report.conditions(everyday),
         ),
         _fill(

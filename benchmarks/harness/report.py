@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from typing import Any
 
 RESULTS = Path(__file__).parents[1] / "results"
@@ -14,6 +15,7 @@ WORKLOADS = {
     "C64w": "64 connections: write",
     "C64r": "64 connections: read",
     "C64l": "64 connections: lock and release",
+    "C64c": "64 connections: one contended lock",
     "C500w": "500 connections: write",
     "W1": "Sequential write",
     "R1": "Sequential read",
@@ -30,25 +32,27 @@ WORKLOADS = {
     "E3": "Write to the last of 1,000 watchers",
 }
 EVERYDAY = {
-    "example": ("Lock, write and release", "redis"),
-    "lock": ("Lock and release, with a new name", "redis"),
-    "mutex-redis": ("Acquire and release a mutex", "redis"),
-    "get": ("`cluster.map(name).get(key)`", "redis"),
-    "set": ("`cluster.map(name).set(key, value)`", "redis"),
-    "set_many": ("`set_many()` of 1,000 keys", "redis"),
-    "script": ("A script that takes a lock", "redis"),
-    "script-closed": ("The same, starting and stopping the server", "redis"),
-    "workers-write": ("Eight workers: write", "redis"),
-    "workers-read": ("Eight workers: read", "redis"),
-    "workers-lock": ("Eight workers: lock and release", "redis"),
-    "example-default": ("Lock, write and release", "redis-default"),
-    "lock-default": ("Lock and release, with a new name", "redis-default"),
-    "mutex-redis-default": ("Acquire and release a mutex", "redis-default"),
-    "mutex": ("Acquire and release a mutex", "filelock"),
-    "mutex-postgresql": ("Acquire and release a mutex", "postgresql"),
-    "example-tls": ("Lock, write and release, over TLS on three servers", "etcd"),
+    "mutex": (
+        "Acquire and release a mutex",
+        ["redis-unsynced", "redis-default", "postgresql", "filelock"],
+    ),
+    "lock": ("Lock and release, with a new name", ["redis-unsynced", "redis-default"]),
+    "example": ("Lock, write and release", ["redis-pair", "redis-synced", "redis-default"]),
+    "set": ("Durable write: `set()`", ["redis-synced", "postgresql"]),
+    "get": ("`get()`", ["redis-synced"]),
+    "get-new-proxy": ("`get()`, with a new proxy for each call", ["redis-synced"]),
+    "set_many": ("`set_many()` of 1,000 keys", ["redis-synced"]),
+    "script": ("A script that takes a lock", ["redis-unsynced"]),
+    "script-closed": ("The same, starting and stopping the server", ["redis-unsynced"]),
+    "workers-write": ("Eight workers: write", ["redis-synced"]),
+    "workers-read": ("Eight workers: read", ["redis-synced"]),
+    "workers-lock": ("Eight workers: lock and release", ["redis-unsynced"]),
+    "example-tls": ("Lock, write and release, over TLS on three servers", ["etcd"]),
 }
-"""The title and the peer of each row of `benchmarks.one_host.everyday`."""
+"""The title and the peers of each row of `benchmarks.one_host.everyday`.
+
+The first Redis of a row is the one that syncs as often as Folkmoot.
+"""
 TRIALS = {
     "memory": "Server memory and idle CPU",
     "failover": "Startup and failover",
@@ -66,13 +70,16 @@ NAMES = {
     "etcd": "etcd",
     "zookeeper": "ZooKeeper",
     "redis": "Redis",
-    "redis-default": "Redis, default persistence",
+    "redis-pair": "Redis, only the write synced",
+    "redis-synced": "Redis, synced",
+    "redis-unsynced": "Redis, unsynced",
+    "redis-default": "Redis, defaults",
     "filelock": "filelock",
     "postgresql": "PostgreSQL",
 }
-EVERYDAY_HEADER = (
-    "| Workload | Peer | Folkmoot, ops/s | Peer, ops/s | Folkmoot ÷ peer (range) |\n"
-    "|---|---|--:|--:|--:|"
+PEERS_HEADER = (
+    "| Workload | Folkmoot | Peer | Peer's result | Folkmoot ÷ peer (range) |\n"
+    "|---|--:|---|--:|--:|"
 )
 HEADER = (
     "| Workload | System | Ops/s | Folkmoot ÷ peer (range) | p50, ms | p99, ms "
@@ -101,14 +108,23 @@ class Results:
     def median(self, system: str, workload: str, key: str) -> float:
         return float(median(self.rounds(system, workload, key).values()))
 
+    def rates(self, system: str, workload: str) -> list[float]:
+        return list(self.rounds(system, workload, "rate").values())
+
+    def ratio(self, peer: str, workload: str) -> float:
+        return quotient(self.rates("folkmoot", workload), self.rates(peer, workload))
+
+    def spread(self, peer: str, workload: str) -> str:
+        return _spread(self.ratio(peer, workload), self.ratios(peer, workload))
+
     def ratios(self, peer: str, workload: str) -> list[float]:
         """Folkmoot's rate divided by the peer's, in each round that both completed."""
         ours, theirs = (self.rounds(name, workload, "rate") for name in ("folkmoot", peer))
         return [rate / theirs[repeat] for repeat, rate in ours.items() if theirs.get(repeat)]
 
     def cell(self, system: str, workload: str, key: str) -> str:
-        if self.rounds(system, workload, key):
-            return figure(self.median(system, workload, key))
+        if values := list(self.rounds(system, workload, key).values()):
+            return figure(average(values) if key == "rate" else median(values))
         return "failed" if self.rounds(system, workload, "error") else "-"
 
     def save(self, path: Path) -> None:
@@ -123,6 +139,19 @@ class Results:
 def figure(value: float, digits: int = 3) -> str:
     """Round to significant digits, without an exponent."""
     return f"{float(f'{value:.{digits}g}'):,.12g}"
+
+
+def average(rates: Sequence[float]) -> float:
+    """Return the rate over all rounds, rounded as the tables show it.
+
+    The host's speed varies, and the medians of two systems could come from different rounds.
+    """
+    return float(f"{mean(rates):.3g}")
+
+
+def quotient(ours: Sequence[float], theirs: Sequence[float]) -> float:
+    """Return the ratio that a reader gets by dividing the two rates in a table."""
+    return average(ours) / average(theirs)
 
 
 def print_counts(title: str, counts: dict[str, int]) -> None:
@@ -155,21 +184,32 @@ def workload_lines(results: Results, workload: str) -> list[str]:
         keys = ("rate", "p50_ms", "p99_ms", "leader_us", "follower_us", "client_us")
         rate, p50, p99, *cpu = (results.cell(system, workload, key) for key in keys)
         ratio = ""
-        if not system.startswith("folkmoot") and (ratios := results.ratios(system, workload)):
-            ratio = spread(ratios)
+        if not system.startswith("folkmoot") and results.ratios(system, workload):
+            ratio = results.spread(system, workload)
         title = "" if lines else f"{WORKLOADS[workload]} (`{workload}`)"
         lines.append(line(title, NAMES[system], rate, ratio, p50, p99, " / ".join(cpu)))
     return lines
 
 
-def everyday_line(results: Results, workload: str) -> str:
-    title, peer = EVERYDAY[workload]
-    rates = (results.cell(system, workload, "rate") for system in ("folkmoot", peer))
-    return line(title, NAMES[peer], *rates, spread(results.ratios(peer, workload)))
+def peer_lines(title: str, ours: Sequence[float], peers: Mapping[str, Sequence[float]]) -> str:
+    """Format one workload for `PEERS_HEADER`, from each system's results in the same rounds."""
+    lines: list[str] = []
+    for peer, theirs in peers.items():
+        ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+        first = ("", "") if lines else (title, figure(average(ours)))
+        ratio = _spread(quotient(ours, theirs), ratios)
+        lines.append(line(*first, peer, figure(average(theirs)), ratio))
+    return "\n".join(lines)
 
 
-def spread(ratios: list[float]) -> str:
-    return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
+def everyday_lines(results: Results, workload: str) -> str:
+    title, peers = EVERYDAY[workload]
+    measured = {NAMES[peer]: rates for peer in peers if (rates := results.rates(peer, workload))}
+    return peer_lines(title, results.rates("folkmoot", workload), measured)
+
+
+def _spread(ratio: float, ratios: list[float]) -> str:
+    return f"**{ratio:.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def trial_table(results: Results, trial: str) -> str:

@@ -1,8 +1,8 @@
 """Blocking code as programs write it, beside redis-py, filelock, PostgreSQL and etcd (Linux only).
 
-Folkmoot and its peer take short turns, because host speed varies. A peer that is not installed is
-skipped. Results are printed as they finish and saved in benchmarks/results/. TMPDIR selects the
-disk.
+Folkmoot and all peers of a workload take short turns in the same rounds, because host speed varies.
+A peer that is not installed is skipped. Results are printed as they finish and saved in
+benchmarks/results/. TMPDIR selects the disk.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, contextmanager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from importlib import metadata
 from importlib.util import find_spec
@@ -30,22 +30,25 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot.sync
-from benchmarks.harness import postgresql, publish, report, secure, slow_sync
+from benchmarks.harness import postgresql, publish, redis_server, report, secure, slow_sync
 from benchmarks.harness.processes import host_settings
+from benchmarks.harness.redis_server import SYNCED, UNSYNCED
 from benchmarks.harness.report import Results
 from benchmarks.harness.secure import Call
-from benchmarks.harness.systems import Etcd, wait_for
+from benchmarks.harness.systems import Etcd
 from benchmarks.one_host import workers
 from benchmarks.one_host.used_store import copy_used_store
 from benchmarks.one_host.workers import VALUE, hold
 
 RECORD = {"name": "x" * 40, "limit": 10, "tags": ["a", "b"]}
+BATCH = {str(key): VALUE for key in range(1000)}
 WORKERS = 8
+PEERS = ["redis", "filelock", "postgresql", "etcd"]
 
 Turn = Callable[[float], float]
 """Runs for about so many seconds, and returns the operations per second."""
-Pairs = Generator[tuple[str, Turn, Turn], None, None]
-"""Each row's name, with Folkmoot's turn and the peer's."""
+Turns = dict[str, dict[str, Turn]]
+"""The turns of each system, by row."""
 
 
 def rate(call: Call, seconds: float) -> float:
@@ -57,8 +60,11 @@ def rate(call: Call, seconds: float) -> float:
     return done / spent
 
 
-def pair(name: str, ours: Call, theirs: Call) -> tuple[str, Turn, Turn]:
-    return name, partial(rate, ours), partial(rate, theirs)
+def timed(calls: dict[str, dict[str, Call]]) -> Turns:
+    return {
+        system: {row: partial(rate, call) for row, call in rows.items()}
+        for system, rows in calls.items()
+    }
 
 
 def script(*lines: str) -> Call:
@@ -68,123 +74,106 @@ def script(*lines: str) -> Call:
     return partial(subprocess.run, command, env=variables, check=True)
 
 
-@contextmanager
-def with_redis(folder: str, *, durable: bool) -> Iterator[tuple[folkmoot.sync.Cluster, Any]]:
-    import redis
+def folkmoot_calls(cluster: folkmoot.sync.Cluster) -> dict[str, Call]:
+    names, users = map(str, itertools.count()), cluster.map("users")
+    users.set("key", RECORD)
+    return {
+        "mutex": partial(hold, cluster.mutex("mutex")),
+        "lock": lambda: hold(cluster.lock(next(names))),
+        "example": secure.example(cluster),
+        "set": partial(users.set, "key", RECORD),
+        "get": partial(users.get, "key"),
+        "get-new-proxy": lambda: cluster.map("users").get("key"),
+        "set_many": partial(cluster.map("batch").set_many, BATCH),
+    }
 
-    with (
-        workers.redis_server(folder, durable=durable),
-        redis.Redis(unix_socket_path=f"{folder}/redis.sock") as store,
-        folkmoot.sync.open(f"shared://{folder}/data") as cluster,
-    ):
-        wait_for(store.ping, "redis-server")
-        yield cluster, store
 
-
-def redis_locks(cluster: folkmoot.sync.Cluster, store: Any) -> Pairs:
-    names = map(str, itertools.count())
-
+def redis_calls(locks: Any, data: Any, names: Iterator[str]) -> dict[str, Call]:
     def pay() -> None:
         number = next(names)
-        with store.lock(f"invoice/{number}", timeout=30, blocking_timeout=5):
-            store.set(f"receipts/{number}", "paid")
+        with locks.lock(f"invoice/{number}", timeout=30, blocking_timeout=5):
+            data.set(f"receipts/{number}", "paid")
 
-    yield pair("example", secure.example(cluster), pay)
-    yield pair(
-        "lock",
-        lambda: hold(cluster.lock(next(names))),
-        lambda: hold(store.lock(next(names), timeout=30)),
-    )
-    ours, theirs = cluster.mutex("mutex"), store.lock("mutex", timeout=30)
-    yield pair("mutex-redis", partial(hold, ours), partial(hold, theirs))
+    def get() -> object:
+        return json.loads(data.get("key"))
 
-
-def beside_default_redis(folder: str) -> Pairs:
-    with with_redis(folder, durable=False) as clients:
-        for name, ours, theirs in redis_locks(*clients):
-            yield f"{name}-default", ours, theirs
-
-
-def beside_redis(folder: str) -> Pairs:
-    with with_redis(folder, durable=True) as (cluster, store):
-        batch = {str(key): VALUE for key in range(1000)}
-        cluster.map("users").set("key", RECORD)
-        store.set("key", json.dumps(RECORD))
-        yield from redis_locks(cluster, store)
-        yield pair(
-            "get", lambda: cluster.map("users").get("key"), lambda: json.loads(store.get("key"))
-        )
-        yield pair(
-            "set",
-            lambda: cluster.map("users").set("key", RECORD),
-            lambda: store.set("key", json.dumps(RECORD)),
-        )
-        yield pair(
-            "set_many",
-            lambda: cluster.map("batch").set_many(batch),
-            lambda: store.hset("batch", mapping=batch),
-        )
-        yield from scripts(folder)
-        yield from worker_processes(folder)
+    data.set("key", json.dumps(RECORD))
+    return {
+        "mutex": partial(hold, locks.lock("mutex", timeout=30)),
+        "lock": lambda: hold(locks.lock(next(names), timeout=30)),
+        "example": pay,
+        "set": lambda: data.set("key", json.dumps(RECORD)),
+        "get": get,
+        "get-new-proxy": get,
+        "set_many": partial(data.hset, "batch", mapping=BATCH),
+    }
 
 
-def scripts(folder: str) -> Pairs:
-    theirs = script(
-        "import redis",
-        f"store = redis.Redis(unix_socket_path={f'{folder}/redis.sock'!r})",
-        "with store.lock('script', timeout=30): pass",
-    )
-    copy_used_store(Path(folder, "closed"))
-    for name, directory in ("script", "data"), ("script-closed", "closed"):
-        ours = script(
+def single_calls(stack: ExitStack, folder: str, peers: list[str]) -> Turns:
+    cluster = stack.enter_context(folkmoot.sync.open(f"shared://{folder}/data"))
+    calls = {"folkmoot": folkmoot_calls(cluster)}
+    if "redis" in peers:
+        names, stores = map(str, itertools.count()), {}
+        for kind in redis_server.PERSISTENCE:
+            stores[kind] = stack.enter_context(redis_server.running(folder, kind))
+            calls[kind] = redis_calls(stores[kind], stores[kind], names)
+        # `appendfsync` applies to a whole server, so it takes two to sync data but not locks.
+        calls["redis-pair"] = redis_calls(stores[UNSYNCED], stores[SYNCED], names)
+    if "postgresql" in peers:
+        calls["postgresql"] = stack.enter_context(postgresql.calls(RECORD))
+    if "filelock" in peers:
+        import filelock
+
+        calls["filelock"] = {"mutex": partial(hold, filelock.FileLock(f"{folder}/lock"))}
+    return timed(calls)
+
+
+def scripts(stack: ExitStack, folder: str) -> Turns:
+    ours = {}
+    for name in "script", "script-closed":
+        copy_used_store(Path(folder, name))
+        ours[name] = script(
             "import folkmoot.sync",
-            f"with folkmoot.sync.open({f'shared://{folder}/{directory}'!r}) as cluster:",
+            f"with folkmoot.sync.open({f'shared://{folder}/{name}'!r}) as cluster:",
             "    with cluster.lock('script'): pass",
         )
-        yield pair(name, ours, theirs)
+    theirs = script(
+        "import redis",
+        f"store = redis.Redis(unix_socket_path={redis_server.socket_path(folder, UNSYNCED)!r})",
+        "with store.lock('script', timeout=30): pass",
+    )
+    stack.enter_context(folkmoot.sync.open(f"shared://{folder}/script")).wait_ready()
+    stack.enter_context(redis_server.running(folder, UNSYNCED))
+    return timed({"folkmoot": ours, UNSYNCED: dict.fromkeys(ours, theirs)})
 
 
-def worker_processes(folder: str) -> Pairs:
+def worker_processes(stack: ExitStack, folder: str) -> Turns:
     def turn(pipes: list[Connection], workload: str, seconds: float) -> float:
         return workers.take_turn(pipes, workload, seconds)[0]
 
+    def start(system: str) -> dict[str, Turn]:
+        pipes = stack.enter_context(workers.workers(system, folder, WORKERS, 1))
+        return {f"workers-{name}": partial(turn, pipes, name) for name in workers.WORKLOADS}
+
     multiprocessing.set_forkserver_preload(["folkmoot.sync", "redis"])
-    with (
-        workers.workers("sync", folder, WORKERS, 1) as ours,
-        workers.workers("redis", folder, WORKERS, 1) as theirs,
-    ):
-        for name in workers.WORKLOADS:
-            yield f"workers-{name}", partial(turn, ours, name), partial(turn, theirs, name)
+    stack.enter_context(folkmoot.sync.open(f"shared://{folder}/data")).wait_ready()
+    for kind in SYNCED, UNSYNCED:
+        stack.enter_context(redis_server.running(folder, kind))
+    return {"folkmoot": start("sync")} | dict.fromkeys((SYNCED, UNSYNCED), start("redis"))
 
 
-def beside_filelock(folder: str) -> Pairs:
-    import filelock
-
-    with folkmoot.sync.open(f"shared://{folder}/data") as cluster:
-        ours, theirs = cluster.mutex("mutex"), filelock.FileLock(f"{folder}/lock")
-        yield pair("mutex", partial(hold, ours), partial(hold, theirs))
+def clusters(stack: ExitStack, folder: str) -> Turns:
+    ours, theirs = stack.enter_context(secure.examples(Path(folder)))
+    return timed({"folkmoot": {"example-tls": ours}, "etcd": {"example-tls": theirs}})
 
 
-def beside_etcd(folder: str) -> Pairs:
-    with secure.examples(Path(folder)) as calls:
-        yield pair("example-tls", *calls)
-
-
-def beside_postgresql(folder: str) -> Pairs:
-    with (
-        postgresql.advisory_lock() as theirs,
-        folkmoot.sync.open(f"shared://{folder}/data") as cluster,
-    ):
-        yield pair("mutex-postgresql", partial(hold, cluster.mutex("mutex")), theirs)
-
-
-PEERS = {
-    "redis": beside_redis,
-    "redis-default": beside_default_redis,
-    "filelock": beside_filelock,
-    "postgresql": beside_postgresql,
-    "etcd": beside_etcd,
+SETUPS = {
+    "script": scripts,
+    "script-closed": scripts,
+    **{f"workers-{name}": worker_processes for name in workers.WORKLOADS},
+    "example-tls": clusters,
 }
+"""The function that starts the processes of each row, unless that is `single_calls`."""
 
 
 def product(peer: str) -> str:
@@ -194,7 +183,6 @@ def product(peer: str) -> str:
 
 def missing(peer: str) -> str:
     """Return why a peer cannot be measured, or an empty string."""
-    peer = product(peer)
     if peer == "etcd":
         return Etcd.missing()
     if peer == "redis" and shutil.which("redis-server") is None:
@@ -211,37 +199,41 @@ def version(peer: str) -> str:
         return str(re.findall(r"\d+(?:\.\d+)+", shown)[0])
 
     if peer == "redis":
-        return f"{of('redis-server')} with redis-py {metadata.version('redis')}"
+        parser = f"hiredis {metadata.version('hiredis')}" if find_spec("hiredis") else "no hiredis"
+        return f"{of('redis-server')} with redis-py {metadata.version('redis')} and {parser}"
     if peer == "postgresql":
         return f"{of(postgresql.program('postgres'))} with psycopg {metadata.version('psycopg')}"
     return of(peer) if peer == "etcd" else metadata.version(peer)
 
 
-def peer_of(row: str) -> str:
-    return report.EVERYDAY[row][1]
+def peers_of(row: str, products: list[str]) -> list[str]:
+    return [peer for peer in report.EVERYDAY[row][1] if product(peer) in products]
 
 
-def measure(results: Results, peer: str, rows: list[str]) -> None:
+def alternate(results: Results, name: str, turns: dict[str, Turn]) -> None:
     seconds, repeats = results.settings["seconds"], results.settings["repeats"]
-    with (
-        tempfile.TemporaryDirectory(prefix="folkmoot-bench-") as folder,
-        closing(PEERS[peer](folder)) as pairs,
-    ):
-        for name, ours, theirs in (one for one in pairs if one[0] in rows):
-            turns = [("folkmoot", ours), (peer, theirs)]
-            for _, turn in turns:
-                turn(seconds)  # the warm-up
-            for repeat in range(repeats):
-                for system, turn in reversed(turns) if repeat % 2 else turns:
-                    row = {"system": system, "workload": name, "repeat": repeat}
-                    results.rows.append(row | {"rate": round(turn(seconds), 2)})
-            print(report.everyday_line(results, name), flush=True)
+    for turn in turns.values():
+        turn(seconds)  # the warm-up
+    for repeat in range(repeats):
+        for system in reversed(turns) if repeat % 2 else turns:
+            row = {"system": system, "workload": name, "repeat": repeat}
+            results.rows.append(row | {"rate": round(turns[system](seconds), 3)})
+    print(report.everyday_lines(results, name), flush=True)
 
 
-def run(rows: list[str], seconds: float, repeats: int, *, slow: bool) -> Results:
+def measure(results: Results, rows: list[str], peers: list[str]) -> None:
+    for setup, names in itertools.groupby(rows, SETUPS.get):
+        with tempfile.TemporaryDirectory(prefix="folkmoot-bench-") as folder, ExitStack() as stack:
+            turns = setup(stack, folder) if setup else single_calls(stack, folder, peers)
+            for name in names:
+                systems = ["folkmoot", *peers_of(name, peers)]
+                alternate(results, name, {system: turns[system][name] for system in systems})
+
+
+def run(rows: list[str], peers: list[str], seconds: float, repeats: int, *, slow: bool) -> Results:
     """Measure, print and save the rows. With `slow`, every sync is delayed."""
-    peers = dict.fromkeys(map(peer_of, rows))
-    versions = {name: version(name) for name in map(product, peers)}
+    peers = [peer for peer in peers if any(peers_of(row, [peer]) for row in rows)]
+    versions = {name: version(name) for name in peers}
     settings = {
         "seconds": seconds,
         "repeats": repeats,
@@ -249,11 +241,10 @@ def run(rows: list[str], seconds: float, repeats: int, *, slow: bool) -> Results
         "sync_delay_ms": slow_sync.DELAY_MS if slow else 0,
     }
     results = Results(host_settings() | settings, [])
-    print(report.conditions(results), "", report.EVERYDAY_HEADER, sep="\n", flush=True)
+    print(report.conditions(results), "", report.PEERS_HEADER, sep="\n", flush=True)
     try:
         with slow_sync.in_new_processes() if slow else nullcontext():
-            for peer in peers:
-                measure(results, peer, rows)
+            measure(results, rows, peers)
     finally:
         report.keep(results)
     return results
@@ -264,7 +255,7 @@ def main() -> None:
         prog="python -m benchmarks.one_host.everyday", description=__doc__
     )
     add, all_rows = parser.add_argument, list(report.EVERYDAY)
-    add("--peers", nargs="+", choices=list(PEERS), default=list(PEERS), help="default: all")
+    add("--peers", nargs="+", choices=PEERS, default=PEERS, help="default: all")
     add("--only", nargs="+", choices=all_rows, default=all_rows, metavar="ROW", help="%(choices)s")
     add("--seconds", type=float, default=0.2, help="length of a turn (default: 0.2)")
     add("--repeats", type=int, default=9, help="number of rounds (default: 9)")
@@ -280,12 +271,15 @@ def main() -> None:
             print(f"skipping {peer}: {reason}", file=sys.stderr)
         else:
             peers.append(peer)
-    rows = [row for row in all_rows if row in arguments.only and peer_of(row) in peers]
-    if arguments.publish and (absent := [row for row in all_rows if row not in rows]):
-        parser.error(f"cannot publish without the rows {', '.join(absent)}")
-    results = run(rows, arguments.seconds, arguments.repeats, slow=arguments.slow_sync)
+    rows = [row for row in all_rows if row in arguments.only and peers_of(row, peers)]
     if arguments.publish:
-        slow = run(publish.SLOW_SYNC_ROWS, arguments.seconds, arguments.repeats, slow=True)
+        if absent := [one for one in PEERS + all_rows if one not in peers + rows]:
+            parser.error(f"cannot publish without {', '.join(absent)}")
+        if reason := missing("hiredis"):
+            parser.error(f"cannot publish: {reason}")
+    results = run(rows, peers, arguments.seconds, arguments.repeats, slow=arguments.slow_sync)
+    if arguments.publish:
+        slow = run(publish.SLOW_SYNC_ROWS, peers, arguments.seconds, arguments.repeats, slow=True)
         publish.write_everyday(results, slow)
 
 

@@ -14,13 +14,12 @@ import time
 from collections.abc import Callable
 from functools import partial
 from importlib import metadata
-from statistics import median
 from typing import Any
 
 import folkmoot.sync
-from benchmarks.harness.systems import wait_for
+from benchmarks.harness import redis_server, report
+from benchmarks.harness.redis_server import SYNCED
 from benchmarks.one_host.everyday import missing, version
-from benchmarks.one_host.workers import redis_server
 
 Turn = Callable[[int], None]
 """Adds so many jobs, and runs them."""
@@ -54,10 +53,14 @@ def with_stream(store: Any, count: int) -> None:
 def with_rq(store: Any, count: int) -> None:
     import rq
 
+    class Worker(rq.SimpleWorker):
+        def subscribe(self) -> None:
+            """Start no thread for remote commands, because stopping it can take a minute."""
+
     queue = rq.Queue(connection=store)
     for number in range(count):
         queue.enqueue(f"{__name__}.job", number, result_ttl=0)
-    rq.SimpleWorker([queue], connection=store).work(burst=True, logging_level="WARNING")
+    Worker([queue], connection=store).work(burst=True, logging_level="WARNING")
 
 
 def rate(turn: Turn, count: int) -> float:
@@ -75,11 +78,8 @@ def compare(turns: dict[str, Turn], count: int, repeats: int) -> None:
     for repeat in range(repeats):
         for name in reversed(turns) if repeat % 2 else turns:
             rates[name].append(rate(turns[name], count))
-    print("| System | Jobs per second | Folkmoot's ratio (range) |\n|---|--:|--:|")
-    for name, found in rates.items():
-        ratios = [ours / theirs for ours, theirs in zip(rates["Folkmoot"], found, strict=True)]
-        ratio = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        print(f"| {name} | {median(found):,.0f} | {ratio} |")
+    ours = rates.pop("Folkmoot")
+    print(report.PEERS_HEADER, report.peer_lines("Jobs per second", ours, rates), sep="\n")
 
 
 def main() -> None:
@@ -91,15 +91,11 @@ def main() -> None:
         parser.error("--jobs must be at least 2, and --repeats at least 1")
     if reason := missing("redis"):
         parser.error(reason)
-    import redis
-
     with (
         tempfile.TemporaryDirectory(prefix="folkmoot-bench-") as folder,
-        redis_server(folder),
-        redis.Redis(unix_socket_path=f"{folder}/redis.sock") as store,
+        redis_server.running(folder, SYNCED) as store,
         folkmoot.sync.open(f"shared://{folder}/data") as cluster,
     ):
-        wait_for(store.ping, "redis-server")
         turns: dict[str, Turn] = {"Folkmoot": partial(with_folkmoot, cluster)}
         turns[f"Redis streams, {version('redis')}"] = partial(with_stream, store)
         if reason := missing("rq"):

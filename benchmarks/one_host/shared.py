@@ -4,6 +4,7 @@ python -m benchmarks.one_host.shared [--seconds 2] [--rounds 3]
 
 Each worker makes one call at a time. Systems alternate within each round, and figures are medians
 of the rounds. Redis is skipped unless `redis-server` is on PATH. TMPDIR selects the disk.
+No system syncs its lock, so Redis has a second server for that.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ from statistics import median
 from typing import Any
 
 import folkmoot.sync
+from benchmarks.harness import redis_server
 from benchmarks.harness.processes import free_ports
+from benchmarks.harness.redis_server import SYNCED, UNSYNCED
 from benchmarks.one_host.used_store import copy_used_store
 
 WORKERS, KEYS, VALUE_BYTES, HOLD_S = 8, 1000, 100, 0.001
@@ -62,10 +65,11 @@ def use_sqlite(place: Path) -> Iterator[Operations]:
 
 @contextmanager
 def use_redis(place: Path) -> Iterator[Operations]:
-    import redis
-
-    with redis.Redis(unix_socket_path=str(place / "redis.sock")) as client:
-        yield client.set, lambda: client.lock("lock", timeout=5)
+    with (
+        redis_server.connect(place, SYNCED) as data,
+        redis_server.connect(place, UNSYNCED) as locks,
+    ):
+        yield data.set, lambda: locks.lock("lock", timeout=5)
 
 
 SYSTEMS = {"Folkmoot": use_folkmoot, "SQLite": use_sqlite, "Redis": use_redis}
@@ -192,10 +196,9 @@ def main() -> None:
                 figures[name].append(value)
             with use_sqlite(place):
                 pass  # workers cannot all switch to WAL at once
-            if "Redis" in systems:
-                address = str(place / "redis.sock")
-                command = ["redis-server", "--port", "0", "--unixsocket", address, "--save", ""]
-                command += ["--dir", temporary, "--appendonly", "yes", "--appendfsync", "always"]
+            for kind in (SYNCED, UNSYNCED) if "Redis" in systems else ():
+                address = redis_server.socket_path(place, kind)
+                command = [*redis_server.prepare(place, kind), "--save", ""]
                 stack.enter_context(running(command, socket.AF_UNIX, address))
             for load, system in product(("writes", "locks"), systems):
                 for name, value in measure(system, load, place, options.seconds).items():

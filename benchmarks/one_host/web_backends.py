@@ -1,7 +1,7 @@
 """The Channels and `limits` back ends on `shared://`, beside those for Redis (Linux only).
 
-Redis has its default persistence, and listens on loopback. The systems take turns, and each ratio
-is the median of the rounds' ratios. Needs `redis-server` and the `dev` extra.
+One Redis syncs every write, as Folkmoot does, and another has its default persistence. Both listen
+on loopback. The systems take turns. Needs `redis-server` and the `dev` extra.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import multiprocessing
-import os
 import socket
 import sys
 import tempfile
@@ -21,11 +20,14 @@ from pathlib import Path
 from statistics import median
 
 import folkmoot.sync
+from benchmarks.harness import redis_server, report
 from benchmarks.harness.processes import HOST, Processes, free_ports
+from benchmarks.harness.redis_server import DEFAULT, SYNCED
 from benchmarks.harness.systems import wait_for
 from benchmarks.one_host.everyday import rate
 
 RECEIVERS, MEMBERS_EACH, CALLERS = 2, 10, 8
+PEERS = SYNCED, DEFAULT
 
 
 def new_layer(url):
@@ -142,10 +144,9 @@ def compare(options, name, turns):
         step = 1 if number % 2 else -1
         rounds.append([turn(options.seconds) for turn in turns[::step]][::step])
     del rounds[0]  # the warm-up
-    ours, theirs = map(median, zip(*rounds, strict=True))
-    ratios = sorted(a / b for a, b in rounds)
-    ratio = f"{median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
-    print(f"| {name} | {ours:,.1f} | {theirs:,.1f} | {ratio} |", flush=True)
+    ours, *theirs = zip(*rounds, strict=True)
+    peers = {report.NAMES[kind]: found for kind, found in zip(PEERS, theirs, strict=True)}
+    print(report.peer_lines(name, ours, peers), flush=True)
 
 
 def stop(processes):
@@ -160,12 +161,14 @@ def main():
     parser.add_argument("--seconds", type=float, default=0.5, help="of each turn")
     row = partial(compare, parser.parse_args())
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        processes, (port,) = Processes(Path(folder)), free_ports(1)
-        urls = [f"shared://{folder}/data", f"redis://{HOST}:{port}"]
+        processes, urls = Processes(Path(folder)), [f"shared://{folder}/data"]
         stack.enter_context(folkmoot.sync.open(urls[0]))
         stack.callback(stop, processes)
-        processes.start(0, ["redis-server", "--bind", HOST, "--port", str(port), "--dir", folder])
-        print(f"| On {os.cpu_count()} cores | Folkmoot | Redis | Ratio |\n|---|--:|--:|--:|")
+        for kind, port in zip(PEERS, free_ports(len(PEERS)), strict=True):
+            listen = ["--bind", HOST, "--port", str(port)]
+            processes.start(port, [*redis_server.prepare(folder, kind), *listen])
+            urls.append(f"redis://{HOST}:{port}")
+        print(report.PEERS_HEADER)
         for strategy in ("fixed-window", "sliding-window-counter"):
             row(f"Requests/s, {strategy}", [start_site(processes, url, strategy) for url in urls])
         rooms = [Room(url, stack) for url in urls]

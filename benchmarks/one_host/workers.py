@@ -3,9 +3,9 @@
 python -m benchmarks.one_host.workers [--workers 8] [--threads 1] [--seconds 0.25] [--rounds 15]
 
 Each worker has its own key and lock. `async` is Folkmoot's async API with one task in place of each
-thread. Redis has a Unix socket and `appendfsync always`, and is skipped unless `redis-server` is on
-PATH. All workers stay alive, and the systems take short turns in random order. A ratio is the
-median of the ratios within each round. TMPDIR selects the disk.
+thread. Redis has a Unix socket and, like Folkmoot, syncs writes but not locks. It is skipped unless
+`redis-server` is on PATH. All workers stay alive, and the systems take short turns in random order.
+A ratio is the median of the ratios within each round. TMPDIR selects the disk.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import asyncio
 import multiprocessing
 import random
 import shutil
-import subprocess
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -28,6 +27,8 @@ from typing import Any
 
 import folkmoot
 import folkmoot.sync
+from benchmarks.harness import redis_server
+from benchmarks.harness.redis_server import SYNCED, UNSYNCED
 
 VALUE = b"x" * 100
 WORKLOADS = ("write", "read", "lock")
@@ -75,10 +76,8 @@ def work(system: str, folder: str, keys: list[str], pipe: Connection) -> None:
         return
     with ExitStack() as stack:
         if system == "redis":
-            import redis
-
-            store: Any = redis.Redis(unix_socket_path=f"{folder}/redis.sock")
-            locks = [store.lock(f"lock {key}", timeout=30) for key in keys]
+            store, unsynced = (redis_server.connect(folder, kind) for kind in (SYNCED, UNSYNCED))
+            locks = [unsynced.lock(f"lock {key}", timeout=30) for key in keys]
         else:
             cluster = stack.enter_context(folkmoot.sync.open(f"shared://{folder}/data"))
             store, locks = cluster.map("values"), [cluster.lock(key) for key in keys]
@@ -129,18 +128,6 @@ def workers(system: str, folder: str, count: int, threads: int) -> Iterator[list
         process.join()
 
 
-@contextmanager
-def redis_server(folder: str, *, durable: bool = True) -> Iterator[None]:
-    options = ["--port", "0", "--unixsocket", f"{folder}/redis.sock", "--dir", folder]
-    if durable:
-        options += ["--appendonly", "yes", "--appendfsync", "always"]
-    with subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL) as server:
-        try:
-            yield
-        finally:
-            server.terminate()
-
-
 def take_turn(pipes: list[Connection], workload: str, seconds: float) -> tuple[float, float]:
     """Return the operations per second, and the workers' CPU microseconds for each."""
     ends_at = time.monotonic() + seconds
@@ -172,7 +159,8 @@ def main() -> None:
     multiprocessing.set_forkserver_preload(["folkmoot.sync"])
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         if "redis" in systems:
-            stack.enter_context(redis_server(folder))
+            for kind in SYNCED, UNSYNCED:
+                stack.enter_context(redis_server.running(folder, kind))
         stack.enter_context(folkmoot.sync.open(f"shared://{folder}/data")).wait_ready()
         pipes = {
             system: stack.enter_context(workers(system, folder, options.workers, options.threads))

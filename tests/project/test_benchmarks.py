@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import signal
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import psutil
 import pytest
 
 from benchmarks.cluster import fleet
-from benchmarks.harness import publish, report, systems, workloads
+from benchmarks.harness import publish, redis_server, report, systems, workloads
 from benchmarks.harness.report import Results
 from benchmarks.one_host import everyday
 
@@ -22,11 +23,13 @@ def row(system, workload, repeat=0, **figures):
     return {"system": system, "workload": workload, "repeat": repeat, **figures}
 
 
-def test_ratio_is_the_median_of_rounds_that_both_systems_completed():
+def test_ratio_divides_the_rates_and_its_range_skips_failed_rounds():
     rows = [row("folkmoot", "W1", n, rate=rate) for n, rate in enumerate([999, 100, 200, 900])]
     rows += [row("etcd", "W1", 0, error="timeout")]
     rows += [row("etcd", "W1", n, rate=rate) for n, rate in enumerate([50, 400, 300], 1)]
-    assert "**2.00** (0.50 to 3.00)" in report.workload_lines(Results({}, rows), "W1")[1]
+    ours, theirs = report.workload_lines(Results({}, rows), "W1")
+    assert "| 550 |" in ours
+    assert "| 250 | **2.20** (0.50 to 3.00)" in theirs
 
 
 @pytest.mark.slow
@@ -46,10 +49,39 @@ def test_docs_show_the_published_run():
         assert path.read_text() == text, "run `python -m benchmarks.harness.publish`"
 
 
-def test_a_ratio_is_described_as_faster_or_slower():
-    assert publish.verdict(0.2, "etcd") == "5.0 times slower than etcd"
-    assert publish.verdict(0.98, "etcd") == "As fast as etcd"
-    assert publish.verdict(1.28, "etcd") == "1.3 times faster than etcd"
+def published_ratios(text):
+    """Yield Folkmoot's rate, a peer's rate and their ratio, from each table that has all three."""
+    for line in text.replace(",", "").splitlines():
+        if not line.startswith("|"):
+            ours = None
+        elif first := re.match(r"\| [^|]+ \|(?: Folkmoot \|)? ([\d.]+) \|", line):
+            ours = float(first[1])
+        if ours:
+            for theirs, ratio in re.findall(r"\| ([\d.]+) (?:\| \*\*|\()([\d.]+)[*)]", line):
+                yield ours, float(theirs), ratio
+
+
+@pytest.mark.parametrize(
+    ("page", "count"),
+    [
+        ("README.md", 10),
+        ("docs/comparison.md", 37),
+        ("docs/web-backends.md", 10),
+        ("docs/internals/results.md", 2),
+    ],
+)
+def test_each_published_ratio_is_the_quotient_of_its_rates(page, count):
+    found = list(published_ratios((publish.ROOT / page).read_text()))
+    assert len(found) == count
+    for ours, theirs, ratio in found:
+        assert ratio == f"{ours / theirs:.2f}"
+
+
+def test_all_peers_of_a_workload_share_its_rounds():
+    results = Results({"seconds": 1, "repeats": 2}, [])
+    names = ["folkmoot", redis_server.UNSYNCED, "filelock"]
+    everyday.alternate(results, "mutex", dict.fromkeys(names, float))
+    assert [one["system"] for one in results.rows] == names + names[::-1]
 
 
 def test_rows_that_were_not_measured_again_keep_their_version():
@@ -126,4 +158,9 @@ def test_everyday_measures_each_row_of_a_peer(peer):
     command = [sys.executable, "-c", program, f"--peers={peer}", "--seconds=0.05", "--repeats=1"]
     table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
     titles = [line.split(" | ")[0][2:] for line in table.splitlines() if "**" in line]
-    assert titles == [title for title, one in report.EVERYDAY.values() if one == peer]
+    expected = [
+        "" if position else title
+        for title, peers in report.EVERYDAY.values()
+        for position in range(sum(one.startswith(peer) for one in peers))
+    ]
+    assert titles == expected

@@ -1,5 +1,5 @@
 // The etcd client of the many-connections workloads. It follows the protocol of
-// benchmarks/cluster/connections.py. Usage: etcd_client ADDRESS write|read|lock CONNECTIONS
+// benchmarks/cluster/connections.py. Usage: etcd_client ADDRESS write|read|lock|contend CONNECTIONS
 package main
 
 import (
@@ -22,7 +22,7 @@ func check(err error) {
 	}
 }
 
-// A worker has its own connection, session, key and lock.
+// A worker has its own connection, session, key and lock. In "contend", all share one lock.
 type worker struct {
 	session *concurrency.Session
 	mutex   *concurrency.Mutex
@@ -31,13 +31,17 @@ type worker struct {
 
 var value = strings.Repeat("v", 100)
 
-func connect(address string, number int) worker {
+func connect(address, operation string, number int) worker {
 	client, err := etcd.NewFromURL(address)
 	check(err)
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(5))
 	check(err)
 	key := fmt.Sprintf("k%06d", number)
-	w := worker{session, concurrency.NewMutex(session, "lock/"+key), key}
+	lock := "lock/" + key
+	if operation == "contend" {
+		lock = "contended"
+	}
+	w := worker{session, concurrency.NewMutex(session, lock), key}
 	check(w.perform("write"))
 	return w
 }
@@ -49,12 +53,12 @@ func (w worker) perform(operation string) (err error) {
 		_, err = w.session.Client().Put(ctx, w.key, value)
 	case "read":
 		_, err = w.session.Client().Get(ctx, w.key)
-	case "lock":
+	case "lock", "contend":
 		if err = w.mutex.Lock(ctx); err == nil {
 			err = w.mutex.Unlock(ctx)
 		}
 	default:
-		err = fmt.Errorf("unknown operation %q: use write, read or lock", operation)
+		err = fmt.Errorf("unknown operation %q: use write, read, lock or contend", operation)
 	}
 	return err
 }
@@ -89,11 +93,11 @@ func main() {
 		return
 	}
 	if len(os.Args) != 4 {
-		log.Fatal("usage: etcd_client ADDRESS write|read|lock CONNECTIONS")
+		log.Fatal("usage: etcd_client ADDRESS write|read|lock|contend CONNECTIONS")
 	}
 	workers := make([]worker, integer(os.Args[3]))
 	for number := range workers {
-		workers[number] = connect(os.Args[1], number)
+		workers[number] = connect(os.Args[1], os.Args[2], number)
 	}
 	var latencies []float64
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
