@@ -29,7 +29,7 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.wire import members
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.slow
 
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
 UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"

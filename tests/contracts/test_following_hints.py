@@ -12,7 +12,6 @@ import folkmoot.sync
 from folkmoot.core.diagnostics.usage_hints import corrected
 
 pytestmark = [
-    pytest.mark.anyio,
     pytest.mark.parametrize("anyio_backend", ["asyncio"]),
     pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning"),
 ]

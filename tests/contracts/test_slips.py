@@ -14,8 +14,6 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.diagnostics.usage_hints import instead
 
-pytestmark = pytest.mark.anyio
-
 SLIPS = [
     ("with c: pass", "`async with folkmoot.open() as cluster:`"),
     ("await c", "`async with folkmoot.open() as cluster:`"),

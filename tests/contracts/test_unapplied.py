@@ -16,7 +16,6 @@ from tests import ROOT
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.gateway.harness import running
 
-pytestmark = pytest.mark.anyio
 DOCS = ROOT / "docs"
 
 # rule, manual page and words on it, program, an x that is applied, an x that is not

@@ -22,7 +22,6 @@ from folkmoot.primitives.base.settings_machine import ConfigurableMachine
 from tests import ROOT
 from tests.support.tables import TABLES
 
-pytestmark = pytest.mark.anyio
 PRIMITIVES = ROOT / "folkmoot" / "primitives"
 each_machine = pytest.mark.parametrize("machine", BUILTIN_MACHINES, ids=lambda one: one.type_name)
 

@@ -1,5 +1,6 @@
 """A pytest plugin that decides which tests a suite runs. tests/README.md states the rules."""
 
+import inspect
 import re
 import zlib
 from collections import Counter, defaultdict
@@ -80,6 +81,17 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if only_quick and collection_path.parent == config.rootpath / "tests":
         return collection_path.name not in QUICK or None
     return None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str, obj: object):
+    """Mark every async test `anyio`.
+
+    `anyio_mode = "auto"` would also apply to examples/, and sets no mark for `-m` to select by.
+    """
+    if collector.istestfunction(obj, name) and inspect.iscoroutinefunction(obj):
+        pytest.mark.anyio(obj)
+    return (yield)
 
 
 def _shares_compilation(config: pytest.Config) -> bool:

@@ -13,8 +13,6 @@ from tests.support.core.lone_node import LoneNode
 from tests.support.core.sample_machines import Shop
 from tests.support.sync.threads import Join
 
-pytestmark = pytest.mark.anyio
-
 
 @attrs.frozen
 class User:

@@ -164,7 +164,6 @@ def test_members_that_promise_no_receipts_get_no_new_frames(monkeypatch):
     simulated(main)
 
 
-@pytest.mark.anyio
 async def test_an_embedded_server_asks_for_no_extra_keep_alives():
     async with folkmoot.open("memory://") as cluster, cluster.lock("job").hold():
         assert cluster._client.core.connector.addresses.keep_alive_s == math.inf

@@ -17,8 +17,6 @@ from folkmoot.admin import AdminApp, HttpServer, http
 from folkmoot.core.server.server import Server
 from tests.support.transport.world import expect_closed, pass_turns, raw_connection
 
-pytestmark = pytest.mark.anyio
-
 
 def node_at(address: str = "127.0.0.1:0") -> folkmoot.Node:
     return folkmoot.Node(folkmoot.NodeConfig(admin=folkmoot.AdminConfig(listen=address)))

@@ -14,7 +14,7 @@ from folkmoot.testing import Servers, three_servers
 from tests.support.primitives.every_primitive import use_all
 from tests.support.tables import TABLES
 
-pytestmark = [pytest.mark.anyio, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 
 @pytest.fixture

@@ -22,8 +22,6 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import SMALL, Log
 from tests.support.wire import members
 
-pytestmark = pytest.mark.anyio
-
 
 @asynccontextmanager
 async def clusters(count: int = 3) -> AsyncIterator[list[folkmoot.Cluster]]:

@@ -16,8 +16,6 @@ from folkmoot.cli.jobs.child import find, run_guarded
 from tests.support.polling import until
 from tests.support.processes import is_running
 
-pytestmark = pytest.mark.anyio
-
 
 def nobody(number: int) -> None:
     raise AssertionError(f"signal {number} with no command to pass it on to")

@@ -32,8 +32,6 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.tmpfs import tmpfs
 
-pytestmark = pytest.mark.anyio
-
 PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
 SLOW = "\n[storage]\ntransfer_bytes_per_s = 65536\n"
 

@@ -163,7 +163,6 @@ class Sluggish(Machine):
 
 
 @pytest.mark.rotating
-@pytest.mark.anyio
 @pytest.mark.parametrize("cause", ["applying", "answering", "writing"])
 async def test_a_slow_operation_is_logged_with_its_cause(
     cause: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -187,7 +186,6 @@ async def test_a_slow_operation_is_logged_with_its_cause(
             assert re.search(rf"slow .* \d{{3,}} ms {cause}", caplog.text)
 
 
-@pytest.mark.anyio
 async def test_a_report_has_where_a_machine_failed_and_not_what_it_said() -> None:
     async with folkmoot.open("memory://", machines=[Sluggish]) as cluster:
         with pytest.raises(folkmoot.ResourceBroken):

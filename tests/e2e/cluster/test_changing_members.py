@@ -36,8 +36,6 @@ from tests.support.polling import until
 
 __all__ = ["machines"]  # fixtures
 
-pytestmark = pytest.mark.anyio
-
 
 async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: MemoryNodes) -> None:
     """A client that was given only the first machine goes along."""

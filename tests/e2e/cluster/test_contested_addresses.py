@@ -1,7 +1,6 @@
 """Servers at an address that a cluster still lists for another member."""
 
 import anyio
-import pytest
 
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.replica.membership import lifecycle
@@ -10,7 +9,6 @@ from tests.support.nodes import QUICK, has_settled, machines, remove
 from tests.support.polling import until
 
 __all__ = ["machines"]
-pytestmark = pytest.mark.anyio
 
 
 async def three_without_the_third(machines):

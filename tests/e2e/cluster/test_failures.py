@@ -23,8 +23,6 @@ from folkmoot.core.errors import OutcomeUnknown
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture
 async def servers() -> AsyncIterator[LocalCluster]:

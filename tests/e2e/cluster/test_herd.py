@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 from benchmarks.cluster.fleet_client import hold_locks
 from benchmarks.harness.herd import Herd
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
-
-pytestmark = pytest.mark.anyio
 
 CLIENTS = 400
 TIMEOUT_S = 5.0

@@ -30,7 +30,7 @@ from tests.support.nodes import Nodes
 from tests.support.polling import until
 from tests.support.sampling import rotating_cells
 
-pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
+pytestmark = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 
 MANUAL = ROOT / "docs/custom-primitives-advanced.md"
 CLIENT = folkmoot.ClientConfig(session_timeout_s=60)

@@ -23,8 +23,6 @@ from folkmoot.core.server import joining
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.fakes import answer
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture
 async def two(tmp_path: Path) -> AsyncIterator[tuple[str, str]]:

@@ -24,7 +24,6 @@ from tests.support.nodes import (
 from tests.support.polling import until
 
 __all__ = ["machines"]
-pytestmark = pytest.mark.anyio
 
 
 async def leader_with_data(machines):

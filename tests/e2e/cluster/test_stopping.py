@@ -6,14 +6,11 @@ import subprocess
 import sys
 
 import anyio
-import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from tests.support.core.lone_node import over_tcp
 from tests.support.snippets import pages
-
-pytestmark = pytest.mark.anyio
 
 
 async def test_a_program_that_is_told_to_stop_releases_its_lock() -> None:

@@ -22,8 +22,6 @@ from tests.support.core.sample_machines import Novelty
 from tests.support.polling import until
 from tests.support.wire import Raw, connect, frame, members, three_nodes
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(autouse=True)
 def begins_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,8 +34,6 @@ from tests.support.processes import run_python
 from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
-pytestmark = pytest.mark.anyio
-
 
 async def fill(directory: str, count: int) -> None:
     async with folkmoot.open(directory) as cluster:

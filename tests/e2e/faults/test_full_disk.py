@@ -31,8 +31,6 @@ from tests.support.polling import until
 from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
-pytestmark = pytest.mark.anyio
-
 STORAGE = StorageConfig(segment_bytes=1 << 16, reserve_bytes=1 << 19)
 QUICK = ClientConfig(session_timeout_s=1.0)
 

@@ -18,8 +18,6 @@ from tests.support.core.sample_machines import Novelty
 from tests.support.nodes import Nodes
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 MISSING = "a machine is missing here for test[.]novelty 'new' "
 
 

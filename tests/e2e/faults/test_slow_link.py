@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.types import ConnectionState
@@ -11,7 +9,6 @@ from folkmoot.node import Node
 from tests.support.network.proxy import relay
 from tests.support.wire import members
 
-pytestmark = pytest.mark.anyio
 VALUE = b"x" * 500_000
 LINK_BYTES_PER_S = 200_000
 """The value takes longer than a server that owes an answer is trusted."""

@@ -11,7 +11,6 @@ from tests.support.gateway.nginx import nginx
 from tests.support.polling import until
 
 pytestmark = [
-    pytest.mark.anyio,
     pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx"),
 ]
 

@@ -17,8 +17,6 @@ from tests.support.gateway.harness import PROGRAM, Api, problem, running
 from tests.support.polling import until
 from tests.support.servers import ready_cluster
 
-pytestmark = pytest.mark.anyio
-
 REJECTED = (401, "unauthorized", "no")
 
 

@@ -21,8 +21,6 @@ from folkmoot.settings import certificates
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.processes import run_python
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:

@@ -22,8 +22,6 @@ from tests.support.nodes import Nodes
 from tests.support.polling import until
 from tests.support.transport.world import Notes
 
-pytestmark = pytest.mark.anyio
-
 NAMES = {1: "a", 2: "b", 3: "c"}
 
 

@@ -39,7 +39,6 @@ def test_programs_and_the_command_line(cluster: LocalCluster) -> None:
     assert "leader" in folkmoot_says("--url", cluster.url, "status")
 
 
-@pytest.mark.anyio
 async def test_whoever_is_not_of_the_cluster_stays_outside(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -70,7 +69,6 @@ def test_a_server_needs_a_servers_certificate(cluster: LocalCluster) -> None:
     assert "a server needs a node certificate" in done.stderr
 
 
-@pytest.mark.anyio
 async def test_half_a_handshake_keeps_nobody_out(cluster: LocalCluster) -> None:
     host, _, port = cluster.addresses[0].rpartition(":")
     idle = [socket.create_connection((host, int(port))) for _ in range(1100)]
@@ -83,7 +81,6 @@ async def test_half_a_handshake_keeps_nobody_out(cluster: LocalCluster) -> None:
             one.close()
 
 
-@pytest.mark.anyio
 async def test_certificates_are_renewed_while_all_runs(cluster: LocalCluster) -> None:
     own = cluster.directory / "certs"
     for number in (1, 2, 3):

@@ -38,7 +38,6 @@ def start_holder(shared, *arguments, timeout="600"):
     return child
 
 
-@pytest.mark.anyio
 async def test_clients_share_data_and_the_last_close_frees_the_directory(shared):
     async with folkmoot.open(shared.url) as first:
         async with folkmoot.open(shared.url) as second, second.lock("l").hold():
@@ -55,7 +54,6 @@ async def test_clients_share_data_and_the_last_close_frees_the_directory(shared)
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_every_primitive(shared):
     async with folkmoot.open(shared.url) as first, folkmoot.open(shared.url) as second:
         await use_all(first, second)
@@ -168,7 +166,6 @@ def test_calls_time_out_while_the_server_is_paused(shared, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_an_open_races_with_the_last_close(shared):
     cluster = await folkmoot.open(shared.url).start()
     for count, delay in enumerate([0, 0.002, 0.005, 0.02], 1):
@@ -182,7 +179,6 @@ async def test_an_open_races_with_the_last_close(shared):
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_a_cancelled_open_leaves_no_server(shared):
     with anyio.move_on_after(0.05) as scope:
         await folkmoot.open(shared.url).start()

@@ -38,7 +38,6 @@ def spawned(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_the_preloaded_process_becomes_the_only_server(closed, spawned):
     with spawning.preloading(f"{closed}/.shared/.."):
         async with folkmoot.open(f"shared://{closed}") as cluster:
@@ -50,7 +49,6 @@ async def test_the_preloaded_process_becomes_the_only_server(closed, spawned):
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_a_preloaded_process_that_died_is_replaced(closed, spawned, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(spawning, "_PROGRAM", "")

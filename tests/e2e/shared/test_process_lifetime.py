@@ -155,7 +155,6 @@ def test_a_release_does_not_wait_forever_for_a_paused_server(shared):
         assert can_lock(cluster)
 
 
-@pytest.mark.anyio
 async def test_a_hand_over_outlives_the_client(shared):
     async with folkmoot.open(shared.url) as heir:
         async with folkmoot.open(shared.url, session_lifetime="process") as old:

@@ -2,10 +2,10 @@
 
 import multiprocessing
 import os
-import subprocess
-import sys
 
 import pytest
+
+from tests.support.processes import run_python
 
 APP = """
 import queue, folkmoot.sync
@@ -169,10 +169,8 @@ def run_pytest(directory, settings, files=FILES):
         (directory / name).write_text(text)
     plugins = "-p", "folkmoot.testing.plugin", "-p", "anyio.pytest_plugin"
     env = {**os.environ, "FOLKMOOT_URL": "shared://./real", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-xq", "-Werror::RuntimeWarning", *plugins]
-    return subprocess.run(
-        command, cwd=directory, env=env, capture_output=True, text=True, check=False, timeout=55
-    )
+    words = ["-m", "pytest", "-xq", "-Werror::RuntimeWarning", *plugins]
+    return run_python(*words, cwd=directory, env=env, timeout=55)
 
 
 def test_an_unchanged_application_is_isolated(tmp_path):

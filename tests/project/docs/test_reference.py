@@ -95,7 +95,6 @@ def test_docstrings_list_exactly_the_parameters():
     assert sorted(wrong) == [], "fix their Args, or mark them with @internal"
 
 
-@pytest.mark.anyio
 async def test_internal_members_exist_but_are_not_listed():
     async with folkmoot.open("memory://") as cluster:
         lock, queue = cluster.lock("lock"), cluster.queue("queue")

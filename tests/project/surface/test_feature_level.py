@@ -12,7 +12,7 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state import machine
 from tests.support.core.scratch import Log, named
 
-pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
+pytestmark = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 
 MANY = {f"{n:x}": 0 for n in range(33_000)}
 """With a TTL, these are more items than an entry may own at level 1."""

@@ -5,8 +5,6 @@ import pytest
 import folkmoot
 from folkmoot.core import errors
 
-pytestmark = pytest.mark.anyio
-
 
 async def test_lock_grant_is_an_alias():
     async with folkmoot.open("memory://") as cluster:

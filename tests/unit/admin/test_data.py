@@ -15,8 +15,6 @@ from folkmoot.admin.questions import Conversation
 from folkmoot.api.stored_values import describe_stored, record_codec
 from folkmoot.core.client.client import Client
 
-pytestmark = pytest.mark.anyio
-
 
 class Console:
     def __init__(self, node):

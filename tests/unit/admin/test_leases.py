@@ -1,7 +1,6 @@
 """Leases in the console and in the metrics."""
 
 import anyio
-import pytest
 
 from folkmoot.admin import metrics, page_data
 from folkmoot.admin.questions import Caller, Conversation
@@ -10,7 +9,6 @@ from folkmoot.primitives.grants.lease import create_lease, state_of
 from tests.support.console import ask, client, node
 
 __all__ = ["client", "node"]
-pytestmark = pytest.mark.anyio
 
 
 async def holding(client, name, ttl=600):

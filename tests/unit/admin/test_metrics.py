@@ -18,8 +18,6 @@ from tests import ROOT
 from tests.support.alerts import FILES, RULES, SLOW, STORIES, needs_prometheus, promtool
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture
 async def found() -> dict[str, Any]:

@@ -25,7 +25,6 @@ from tests.support.console import OWN, ask, client, node
 
 __all__ = ["client", "node"]  # fixtures
 
-pytestmark = pytest.mark.anyio
 
 CONFIGS = {
     "rate_limiter": {"rate": 1, "per_ms": 1000, "burst": 1},

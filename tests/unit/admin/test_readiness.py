@@ -1,13 +1,10 @@
 """Readiness depends on the server's own disk, even when a read would succeed."""
 
-import pytest
-
 import folkmoot
 from folkmoot.admin import AdminApp
 from folkmoot.core.storage.writer_thread import StorageWriter
 
 
-@pytest.mark.anyio
 async def test_a_server_whose_disk_hangs_is_not_ready(monkeypatch):
     async def status_code():
         sent = []

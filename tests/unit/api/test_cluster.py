@@ -87,7 +87,6 @@ def test_every_public_name_is_there() -> None:
 # in and out
 
 
-@pytest.mark.anyio
 async def test_an_embedded_cluster_works() -> None:
     async with folkmoot.open(name="me") as cluster:
         await cluster.wait_ready(timeout=10)
@@ -100,7 +99,6 @@ async def test_an_embedded_cluster_works() -> None:
     assert cluster.state is ConnectionState.CLOSED
 
 
-@pytest.mark.anyio
 async def test_the_directory_lists_and_deletes() -> None:
     async with folkmoot.open() as cluster:
         counters = [cluster.counter(name) for name in ("b", "aa", "ab")]
@@ -116,7 +114,6 @@ async def test_the_directory_lists_and_deletes() -> None:
         assert [one.name for one in await cluster.resources()] == ["ab", "b"]
 
 
-@pytest.mark.anyio
 async def test_the_directory_is_read_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("folkmoot.api.cluster._PAGE", 2)
     async with folkmoot.open("memory://") as cluster:
@@ -146,7 +143,6 @@ async def test_a_timeout_is_that_of_the_whole_call() -> None:
         assert anyio.current_time() - begun == pytest.approx(1.6)
 
 
-@pytest.mark.anyio
 async def test_a_machine_of_ones_own_takes_the_same_road() -> None:
     async with folkmoot.open(machines=[Greeter]) as cluster:
         greeter = cluster.resource(Greeter, "hall")
@@ -154,7 +150,6 @@ async def test_a_machine_of_ones_own_takes_the_same_road() -> None:
         assert (await greeter.query("everybody"))[0] == ["ada"]
 
 
-@pytest.mark.anyio
 async def test_a_corrected_configuration_is_taken_after_a_refused_one() -> None:
     async with folkmoot.open(machines=[Shop]) as cluster:
         wrong = cluster.resource(Shop, "corner", {"stock": 0})
@@ -171,7 +166,6 @@ async def test_a_corrected_configuration_is_taken_after_a_refused_one() -> None:
         assert await again.command(Shop.reserve, 1) == 3
 
 
-@pytest.mark.anyio
 async def test_a_machines_own_refusal_arrives_with_its_code_and_data() -> None:
     async with folkmoot.open(machines=[Shop]) as cluster:
         shop = cluster.resource(Shop, "corner", {"stock": 2})
@@ -180,7 +174,6 @@ async def test_a_machines_own_refusal_arrives_with_its_code_and_data() -> None:
     assert (refused.value.code, refused.value.data) == ("out_of_stock", 2)
 
 
-@pytest.mark.anyio
 async def test_a_method_of_another_machine_or_kind_is_refused_before_it_is_sent() -> None:
     async with folkmoot.open(machines=[Shop, Greeter]) as cluster:
         greeter = cluster.resource(Greeter, "hall")
@@ -190,7 +183,6 @@ async def test_a_method_of_another_machine_or_kind_is_refused_before_it_is_sent(
             await greeter.command(Greeter.everybody)
 
 
-@pytest.mark.anyio
 async def test_an_exception_of_the_body_comes_out_as_it_is() -> None:
     async def fail() -> None:
         async with folkmoot.open() as cluster:
@@ -201,7 +193,6 @@ async def test_an_exception_of_the_body_comes_out_as_it_is() -> None:
         await fail()
 
 
-@pytest.mark.anyio
 async def test_cancelling_the_body_leaves_in_order() -> None:
     with anyio.CancelScope() as scope:
         async with folkmoot.open() as cluster:
@@ -212,7 +203,6 @@ async def test_cancelling_the_body_leaves_in_order() -> None:
     assert cluster.state is ConnectionState.CLOSED
 
 
-@pytest.mark.anyio
 async def test_a_closed_cluster_says_so_and_is_not_entered_again() -> None:
     async with folkmoot.open() as cluster:
         counter = cluster.counter("n")
@@ -223,14 +213,12 @@ async def test_a_closed_cluster_says_so_and_is_not_entered_again() -> None:
             raise AssertionError("not reached")
 
 
-@pytest.mark.anyio
 async def test_a_directory_is_durable(tmp_path: Path) -> None:
     for expected in (1, 2):
         async with folkmoot.open(tmp_path / "data") as cluster:
             assert (await cluster.counter("n").add(1)) == expected
 
 
-@pytest.mark.anyio
 async def test_a_cluster_is_reached_over_tcp() -> None:
     async with (
         over_tcp() as server,
@@ -241,7 +229,6 @@ async def test_a_cluster_is_reached_over_tcp() -> None:
         assert (await cluster.status())["node_id"] == 1
 
 
-@pytest.mark.anyio
 async def test_a_wrong_address_is_named_within_the_callers_timeout() -> None:
     async with folkmoot.open("folkmoot://127.0.0.1:1") as cluster:
         with pytest.raises(
@@ -276,7 +263,6 @@ def test_under_asyncio_itself_a_client_follows_the_leader() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.anyio
 async def test_a_cluster_that_is_cancelled_while_it_starts_ends() -> None:
     """It hung for ever, as the server that was starting was shielded."""
 
@@ -293,7 +279,6 @@ async def test_a_cluster_that_is_cancelled_while_it_starts_ends() -> None:
             tasks.cancel_scope.cancel()
 
 
-@pytest.mark.anyio
 async def test_a_cancelled_body_leaves_an_embedded_cluster_at_once() -> None:
     """The node outlives the body for as long as the client needs to close its session."""
     begun = anyio.current_time()
@@ -305,7 +290,6 @@ async def test_a_cancelled_body_leaves_an_embedded_cluster_at_once() -> None:
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-@pytest.mark.anyio
 async def test_one_task_may_open_a_cluster_and_another_close_it() -> None:
     """Reproduces fixtures of pytest-asyncio, which ended with "exit cancel scope in a different
     task"."""
@@ -316,7 +300,6 @@ async def test_one_task_may_open_a_cluster_and_another_close_it() -> None:
     assert cluster.state is ConnectionState.CLOSED
 
 
-@pytest.mark.anyio
 async def test_a_cluster_is_started_and_closed_without_a_statement() -> None:
     cluster = folkmoot.open("memory://")
     await cluster.close()  # it was not started
@@ -331,7 +314,6 @@ async def test_a_cluster_is_started_and_closed_without_a_statement() -> None:
         await cluster.start()
 
 
-@pytest.mark.anyio
 async def test_a_clients_figures(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     async with folkmoot.open("memory://") as cluster:
@@ -349,7 +331,6 @@ async def test_a_clients_figures(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
-@pytest.mark.anyio
 async def test_what_cannot_be_started_says_why(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path):
         second = folkmoot.open(tmp_path)
@@ -359,7 +340,6 @@ async def test_what_cannot_be_started_says_why(tmp_path: Path) -> None:
             await second.counter("n").add(1)
 
 
-@pytest.mark.anyio
 async def test_an_embedded_server_that_stops_tells_those_who_use_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -390,7 +370,6 @@ def test_a_program_that_forgets_its_cluster_ends(recwarn: pytest.WarningsRecorde
     trio.run(main)
 
 
-@pytest.mark.anyio
 async def test_a_function_that_runs_once_at_a_time() -> None:
     inside, most = 0, 0
     async with folkmoot.open("memory://") as cluster:
@@ -426,14 +405,12 @@ async def test_a_function_that_runs_once_at_a_time() -> None:
             cluster.exclusive("job")(len)  # type: ignore[arg-type]
 
 
-@pytest.mark.anyio
 @pytest.mark.filterwarnings("error")
 async def test_who_names_no_configuration_is_not_warned_of_the_one_that_there_is() -> None:
     async with folkmoot.open("memory://") as cluster, cluster.semaphore("s", permits=2).hold():
         assert (await cluster.semaphore("s").describe()).holders
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
 async def test_somebodys_files_in_the_directory_stay(tmp_path: Path, name: str) -> None:
     """Reproduces files that were deleted as the remains of a crash."""

@@ -84,7 +84,6 @@ def test_passing_a_result_says_that_the_write_has_run(cluster):
     assert (caught.value.applied, table.get("a")) == ("yes", 1)
 
 
-@pytest.mark.anyio
 async def test_only_the_task_of_the_block_is_warned(caplog):
     async with folkmoot.open("memory://") as cluster, cluster.transaction() as t:
         table = cluster.map("m")

@@ -91,7 +91,6 @@ def compiled(use, *, blocking):
     return names["use"]
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize("use", USES)
 async def test_async(use):
     async with folkmoot.open(URL) as cluster, folkmoot.open(URL) as other:

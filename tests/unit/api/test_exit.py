@@ -195,7 +195,6 @@ def test_the_wait_for_a_cleanup_is_bounded(monkeypatch, caplog):
     assert "the code under the lock 'l' did not end within 0.05 s" in caplog.text
 
 
-@pytest.mark.anyio
 async def test_close_fails_a_waiter_of_the_same_client():
     worker, errors = Worker("lock", shield=True), {}
 
@@ -216,7 +215,6 @@ async def test_close_fails_a_waiter_of_the_same_client():
     assert isinstance(errors["waiter"], folkmoot.SessionClosed)
 
 
-@pytest.mark.anyio
 async def test_close_does_not_wait_for_the_block_around_it(caplog):
     async with folkmoot.open("memory://") as cluster:
         with pytest.raises(folkmoot.LockLost):

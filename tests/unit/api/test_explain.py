@@ -244,7 +244,6 @@ def test_a_name_cannot_steer_the_terminal() -> None:
     assert granted.text.isprintable()
 
 
-@pytest.mark.anyio
 async def test_why_knows_a_lock_that_was_deleted_while_it_was_held() -> None:
     async with folkmoot.open("memory://", name="ann") as cluster:
         held = await cluster.lock("l").acquire()

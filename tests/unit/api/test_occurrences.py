@@ -9,8 +9,6 @@ import pytest
 import folkmoot
 from folkmoot.api.occurrences import Cron, Every
 
-pytestmark = pytest.mark.anyio
-
 
 def at(text: str) -> float:
     return datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp()

@@ -8,8 +8,6 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.primitives.maps.map import Map
 
-pytestmark = pytest.mark.anyio
-
 ABC, BCA, CAB = (dict.fromkeys(keys, 1) for keys in ("abc", "bca", "cab"))
 
 

@@ -8,8 +8,6 @@ import folkmoot
 from tests.support.gateway.harness import problem, running
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 FAILED = (412, "condition_failed", "no")
 
 

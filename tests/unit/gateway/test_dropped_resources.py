@@ -6,8 +6,6 @@ from folkmoot.gateway import feeds
 from tests.support.dropped import open_resources, without_collector
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(autouse=True)
 def _no_collector(monkeypatch):

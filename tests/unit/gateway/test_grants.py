@@ -16,8 +16,6 @@ from folkmoot.gateway.settings import Settings
 from tests.support.gateway.harness import Api, problem, running, until_waiting
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 LOST = (410, "grant_lost", "no")
 BUSY = (409, "not_granted", "no")
 DRAINING = (503, "draining", "no")

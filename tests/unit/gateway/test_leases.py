@@ -10,8 +10,6 @@ import folkmoot
 from tests.support.gateway.harness import problem, running, until_waiting
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 LOST = (410, "grant_lost", "no")
 LEASE_LOST = (410, "lease_lost", "no")
 BUSY = (409, "not_granted", "no")

@@ -72,7 +72,6 @@ def test_the_same_seed_twice_is_two_clusters(path: Path) -> None:
     assert passed(path).tallies["counter"].resources == 2
 
 
-@pytest.mark.anyio
 async def test_clusters_in_memory_are_told_apart(path: Path) -> None:
     for _ in range(2):
         async with folkmoot.open("memory://") as cluster:
@@ -83,7 +82,6 @@ async def test_clusters_in_memory_are_told_apart(path: Path) -> None:
     assert path.stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.anyio
 async def test_a_refused_transaction_says_nothing_of_the_state(path: Path) -> None:
     async with folkmoot.open("memory://") as cluster:
         stock = cluster.counter("stock", bounds=(0, 9))
@@ -116,7 +114,6 @@ def test_the_bounds_of_a_counter_are_those_of_its_maker(
     passed(path)
 
 
-@pytest.mark.anyio
 async def test_a_full_file_ends_the_history_and_not_the_program(
     path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -130,7 +127,6 @@ async def test_a_full_file_ends_the_history_and_not_the_program(
     assert 5 < passed(path).tallies["counter"].checked < 20
 
 
-@pytest.mark.anyio
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 async def test_nor_does_a_full_disk(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -141,14 +137,12 @@ async def test_nor_does_a_full_disk(
     assert caplog.text.count("it is incomplete") == 1
 
 
-@pytest.mark.anyio
 async def test_a_file_that_cannot_be_opened_is_named(path: Path) -> None:
     path.mkdir()
     with pytest.raises(folkmoot.ConfigError, match=r"FOLKMOOT_HISTORY=.*history: Is a directory"):
         await folkmoot.open("memory://").start()
 
 
-@pytest.mark.anyio
 async def test_a_transaction_is_one_step(path: Path) -> None:
     async with folkmoot.open("memory://") as cluster:
         held, data = await cluster.lock("l").acquire(), cluster.map("m")
@@ -185,7 +179,6 @@ def test_an_older_map_that_is_made_anew(path: Path, monkeypatch: pytest.MonkeyPa
     assert check(read([path])).verdict is Verdict.VIOLATION
 
 
-@pytest.mark.anyio
 async def test_texts_that_no_model_needs_are_left_out(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

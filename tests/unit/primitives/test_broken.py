@@ -17,8 +17,6 @@ from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from tests.support.primitives.rig import rig
 
-pytestmark = pytest.mark.anyio
-
 
 def crash(machine: Machine, context: Any, *args: Any) -> None:
     raise KeyError("a bug")

@@ -15,8 +15,6 @@ from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness
 from tests import ROOT
 
-pytestmark = pytest.mark.anyio
-
 
 @contextmanager
 def fails(kind, start):

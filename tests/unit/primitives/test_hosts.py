@@ -30,7 +30,6 @@ async def add_while_watching(cluster):
 
 
 @pytest.mark.rotating
-@pytest.mark.anyio
 @pytest.mark.parametrize(
     "add", [lambda c: c.counter("n").add(), add_in_transaction, add_under_lock, add_while_watching]
 )
@@ -45,7 +44,6 @@ async def test_the_call_after_a_pause_uses_a_new_session(add):
 
 
 @pytest.mark.rotating
-@pytest.mark.anyio
 @pytest.mark.parametrize("hold", [lambda c: c.lock("l"), lambda c: c.group("g").join(1)])
 async def test_a_write_after_a_pause_fails_if_something_was_held(hold):
     async with folkmoot.open("memory://") as cluster:
@@ -56,7 +54,6 @@ async def test_a_write_after_a_pause_fails_if_something_was_held(hold):
         assert await cluster.counter("n").add() == 1
 
 
-@pytest.mark.anyio
 async def test_a_block_that_outlives_its_session_does_not_write_in_the_next():
     async with folkmoot.open("memory://") as cluster:
         with suppress(folkmoot.LockLost):
@@ -173,7 +170,6 @@ def test_a_block_that_another_task_leaves_releases_its_lock():
     run(program)
 
 
-@pytest.mark.anyio
 async def test_a_second_acquire_waits_for_a_grant_that_was_handed_on(caplog):
     async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
         first = await cluster.lock("l").acquire()
@@ -198,7 +194,6 @@ def test_a_member_of_a_deleted_group_cannot_return_by_an_update():
 
 
 @pytest.mark.rotating
-@pytest.mark.anyio
 @pytest.mark.parametrize("add", [lambda c: c.counter("n").add(), add_in_transaction])
 @pytest.mark.parametrize("noticed_by", ["write", "check", "acquire"])
 async def test_a_lost_bare_grant_is_reported_before_its_acquirer_writes(add, noticed_by):

@@ -23,7 +23,6 @@ from tests.support.core.scratch import Log
 DAY_S = 86_400
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize(
     ("times", "due", "fires"),
     [
@@ -41,7 +40,6 @@ async def test_which_occurrence_fires(
         assert await cluster.schedule("s", every=10)._wait_until_due(due) == fires
 
 
-@pytest.mark.anyio
 async def test_the_job_runs_for_that_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:
     async def job(firing: schedule.Firing) -> None:
         raise LookupError(firing.due)
@@ -70,7 +68,6 @@ def test_a_rate_limiter_takes_back_more_places_than_it_remembers(order: str) -> 
     assert client.do(limiter, "acquire", 1, 0) <= 60_000 / 7 + 1
 
 
-@pytest.mark.anyio
 async def test_durations_of_nothing() -> None:
     async with folkmoot.open("memory://") as cluster:
         with pytest.raises(folkmoot.WouldBlock):
@@ -79,7 +76,6 @@ async def test_durations_of_nothing() -> None:
             cluster.rate_limiter("mails", rate=1, per=0)
 
 
-@pytest.mark.anyio
 async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_path: Path) -> None:
     """Reproduces a script for cron that found the lock held, at each of its short runs."""
     async with folkmoot.open(tmp_path / "data") as cluster:
@@ -94,7 +90,6 @@ async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_p
             assert await cluster.queue("jobs").get() == "job"
 
 
-@pytest.mark.anyio
 async def test_but_not_what_it_has_offered_to_the_next_one(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path) as old:
         await old.lock("nightly").acquire()

@@ -30,7 +30,6 @@ def test_callbacks_can_leave_their_own_or_each_others_block(cluster, count):
     assert [done.get(timeout=10) for _ in stacks] == [1] * count
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize("in_subtask", [False, True])
 async def test_an_async_callback_can_leave_its_own_block(in_subtask):
     async with folkmoot.open("memory://") as cluster:
@@ -184,7 +183,6 @@ def test_closing_under_a_callback_s_lock_is_no_failure(caplog):
     assert not caplog.messages
 
 
-@pytest.mark.anyio
 async def test_closing_under_an_async_callback_s_lock_is_no_failure(caplog):
     holds = anyio.Event()
 

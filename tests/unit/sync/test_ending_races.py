@@ -194,7 +194,6 @@ def test_close_waits_for_the_thread_that_was_passed_a_mutex(cluster, pool, acqui
     assert written
 
 
-@pytest.mark.anyio
 async def test_close_keeps_the_wait_of_a_cleanup_that_began_earlier():
     async def block(name, then, task_status):
         with suppress(folkmoot.LockLost):
@@ -267,7 +266,6 @@ def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, shared_url, pool, 
         assert results.get(timeout=WITHIN_S) == expected
 
 
-@pytest.mark.anyio
 async def test_a_lease_block_does_not_begin_while_the_session_closes():
     async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
         lease = await cluster.lease(30)
@@ -279,7 +277,6 @@ async def test_a_lease_block_does_not_begin_while_the_session_closes():
                 pytest.fail("the block has begun")
 
 
-@pytest.mark.anyio
 async def test_a_campaign_that_a_close_kept_from_starting_does_not_warn(recwarn):
     async with folkmoot.open("memory://") as cluster:
         campaign = cluster.election("e").campaign(on_lost=lambda _: None)

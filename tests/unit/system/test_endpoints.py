@@ -12,7 +12,6 @@ import pytest
 
 from folkmoot.system import endpoint, event_loop, loopback, ownership, unix_sockets
 
-pytestmark = pytest.mark.anyio
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs file modes")
 
 

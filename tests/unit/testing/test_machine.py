@@ -17,8 +17,6 @@ from folkmoot.core.state.applying.answers import BadAnswer
 from folkmoot.testing import MachineHarness, check_machine, simulate
 from tests import ROOT
 
-pytestmark = pytest.mark.anyio
-
 
 class Shelf(kit.Machine):
     """Names with their values, each an item of the entry that set it. Correct."""

@@ -24,8 +24,6 @@ from tests.support.transport.world import (
     frame,
 )
 
-pytestmark = pytest.mark.anyio
-
 ASYNCIO = ("asyncio", {"use_uvloop": False})
 UVLOOP = ("asyncio", {"use_uvloop": True})
 TRIO: tuple[str, dict[str, Any]] = ("trio", {})

@@ -23,7 +23,6 @@ def world() -> World:
     return World("memory")
 
 
-@pytest.mark.anyio
 async def test_a_cut_holds_what_is_sent_and_heal_lets_it_arrive_in_order(world: World) -> None:
     async with world.pair() as pair:
         world.network.cut("client", "server")
@@ -40,7 +39,6 @@ async def test_a_cut_holds_what_is_sent_and_heal_lets_it_arrive_in_order(world: 
         assert pair.near.unsent_bytes == 0
 
 
-@pytest.mark.anyio
 async def test_a_cut_one_way_lets_the_other_way_pass(world: World) -> None:
     async with world.pair() as pair:
         world.network.cut("client", "server", one_way=True)
@@ -53,7 +51,6 @@ async def test_a_cut_one_way_lets_the_other_way_pass(world: World) -> None:
         await pair.far_notes.until_frames(1)
 
 
-@pytest.mark.anyio
 async def test_a_cut_of_others_does_not_matter(world: World) -> None:
     async with world.pair() as pair:
         world.network.cut("client", "elsewhere")
@@ -62,7 +59,6 @@ async def test_a_cut_of_others_does_not_matter(world: World) -> None:
         await pair.far_notes.until_frames(1)
 
 
-@pytest.mark.anyio
 async def test_a_paused_host_hears_and_says_nothing(world: World) -> None:
     async with world.pair() as pair:
         world.network.pause("server")
@@ -77,7 +73,6 @@ async def test_a_paused_host_hears_and_says_nothing(world: World) -> None:
         await pair.near_notes.until_frames(1)
 
 
-@pytest.mark.anyio
 async def test_dropped_links_break_at_both_ends_and_lose_what_was_under_way(world: World) -> None:
     async with world.pair() as pair:
         pair.near.send(frame("lost"))
@@ -90,7 +85,6 @@ async def test_dropped_links_break_at_both_ends_and_lose_what_was_under_way(worl
     assert pair.near_notes.reasons == pair.far_notes.reasons == why
 
 
-@pytest.mark.anyio
 async def test_a_cut_side_closes_in_bounded_time_and_the_other_learns_of_it_later(
     world: World,
 ) -> None:
@@ -108,7 +102,6 @@ async def test_a_cut_side_closes_in_bounded_time_and_the_other_learns_of_it_late
         assert pair.far_notes.reasons == ["connection lost: reset by the other side"]
 
 
-@pytest.mark.anyio
 async def test_a_side_that_cannot_send_is_closed_at_the_limit(world: World) -> None:
     async with world.pair(send_buffer_bytes_max=1000) as pair:
         world.network.cut("client", "server", one_way=True)
@@ -125,7 +118,6 @@ async def test_a_side_that_cannot_send_is_closed_at_the_limit(world: World) -> N
         await pair.far_notes.until(lambda notes: notes.reasons)
 
 
-@pytest.mark.anyio
 async def test_connecting_waits_while_it_is_cut_off_and_can_be_cancelled(world: World) -> None:
     async with world.pair() as pair, anyio.create_task_group() as tasks:
         world.network.cut("client", "server")
@@ -148,7 +140,6 @@ async def test_connecting_waits_while_it_is_cut_off_and_can_be_cancelled(world: 
     assert connected == ["waits"]
 
 
-@pytest.mark.anyio
 async def test_without_a_name_a_host_is_called_after_its_address() -> None:
     network = MemoryNetwork()
     async with MemoryTransport(network) as server, MemoryTransport(network) as client:
@@ -160,7 +151,6 @@ async def test_without_a_name_a_host_is_called_after_its_address() -> None:
         await far.until_frames(1)
 
 
-@pytest.mark.anyio
 async def test_connections_that_ended_are_forgotten(world: World) -> None:
     async with world.pair() as pair:
         for how in ("close", "drop", "overflow", "refusal"):

@@ -33,8 +33,6 @@ from tests.support.transport.world import (
     raw_connection,
 )
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(
     scope="module",

@@ -16,7 +16,6 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.anyio
 other_settings = pytest.mark.filterwarnings("ignore:topic .* exists")
 END = {"type": "end"}
 

@@ -14,7 +14,6 @@ from folkmoot.integrations.channels import ChannelLayer
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
 HOUR = 3600
 """The timeout. A call that waited for it would never let the test end."""
 

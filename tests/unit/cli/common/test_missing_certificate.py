@@ -15,8 +15,6 @@ from folkmoot.node import Node
 from folkmoot.settings import certificates
 from folkmoot.transport.tls_hint import TLS_HINT
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture
 async def address(tmp_path):

@@ -3,14 +3,12 @@
 from typing import Any
 
 import anyio
-import pytest
 
 from folkmoot.cli.common.server_questions import Conversation
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.transport.frame import encode_frame
 
 
-@pytest.mark.anyio
 async def test_news_of_members_is_no_answer() -> None:
     """Reproduces "sent a frame of type 20", where the members changed during a question."""
     stream: Any

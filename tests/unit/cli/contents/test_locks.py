@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import anyio
-import pytest
 
 import folkmoot
 from folkmoot.cli.contents.locks import Task, draw, gather_locks, gather_tasks
@@ -43,7 +42,6 @@ def test_a_circle_that_was_not_seen_is_drawn_all_the_same() -> None:
     assert len([*draw(locks, tasks)]) == 4
 
 
-@pytest.mark.anyio
 async def test_what_is_found() -> None:
     async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
         room, book = cluster.semaphore("room", permits=2), cluster.read_write_lock("book")

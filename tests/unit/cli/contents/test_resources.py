@@ -29,7 +29,6 @@ def test_people_read_how_long_ago_it_was() -> None:
     assert dict(flat(lock))["description.holder.since"] == 11.5, "scripts get what it always was"
 
 
-@pytest.mark.anyio
 async def test_one_resource_is_found_by_its_name_within_the_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -58,7 +57,6 @@ def test_a_machine_of_ones_own_may_say_anything(description: Any) -> None:
     assert [value for _, value in for_people(found)] == [value for _, value in flat(found)]
 
 
-@pytest.mark.anyio
 async def test_people_read_who_works_on_which_item() -> None:
     async with folkmoot.open("memory://", name="worker") as cluster:
         jobs = cluster.queue("jobs")

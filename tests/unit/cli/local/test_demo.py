@@ -17,8 +17,6 @@ from folkmoot.cli.local.demo_view import live, plain_line, progress_line, summar
 from folkmoot.cli.local.demo_work import DemoMessages, Holders, Increments, Reigns, Writes
 from folkmoot.cli.local.processes import LocalCluster
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[Cluster]:

@@ -32,7 +32,6 @@ def test_a_prefix_is_suggested_only_if_it_covers_the_pattern(pattern, advice):
         parse(access.deny, "billing", pattern)
 
 
-@pytest.mark.anyio
 async def test_a_name_that_covers_no_resource_is_detected():
     async with folkmoot.open("memory://") as cluster:
         for name in "wages:2026", "hr/files":

@@ -9,8 +9,6 @@ from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConfigError
 from folkmoot.node import Node, check_plain_text
 
-pytestmark = pytest.mark.anyio
-
 LOCAL = NodeConfig(client_address="127.0.0.2:1", peer_address="localhost:2")
 
 

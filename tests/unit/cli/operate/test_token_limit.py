@@ -9,7 +9,6 @@ from folkmoot.core.state.access import policy_commands
 EXPIRED, VALID = 1000, 1 << 35
 
 
-@pytest.mark.anyio
 async def test_only_expired_tokens_give_way(monkeypatch):
     monkeypatch.setattr(policy_commands, "ENTRIES_MAX", 2)
     async with folkmoot.open("memory://") as cluster:

@@ -35,7 +35,6 @@ from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.core.clients import counter, pair
 from tests.support.core.lone_node import LoneNode, in_memory
 
-pytestmark = pytest.mark.anyio
 AT_ONCE = ClientConfig(reconnect_delay_s=0.0, reconnect_delay_max_s=0.0)
 
 

@@ -181,7 +181,6 @@ def test_limits_of_a_release_that_allows_more_lock_nobody_out() -> None:
     assert with_told_limits(LimitsConfig(), other).session_event_bytes_max == 1 << 40
 
 
-@pytest.mark.anyio
 async def test_many_additions_under_a_small_window_are_as_many_entries() -> None:
     """Reproduces 540,019 entries for 2,000 additions, where the servers' window was the smaller."""
     async with pair(limits=LimitsConfig(session_window=10)) as (client, server):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import anyio
-import pytest
 
 from folkmoot.core.runtime.loop_clock import SUSPENDED, Suspension, loop_clock
 
@@ -20,7 +19,6 @@ def test_suspension_is_counted_and_noise_is_not() -> None:
     assert suspension() == 3600.0, "it never falls"
 
 
-@pytest.mark.anyio
 async def test_the_clock_jumps_by_the_time_in_suspension() -> None:
     slept = [0.0]
     clock = loop_clock(lambda: slept[0])

@@ -16,8 +16,6 @@ from folkmoot.core.runtime.wakeup import Waiter, Wakeup
 SAFETY_S = 10.0
 UVLOOP = {"use_uvloop": True}
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(
     scope="module",

@@ -33,8 +33,6 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.cli.runner import cli
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
-
 HALL = """
 import os, time
 from folkmoot import kit

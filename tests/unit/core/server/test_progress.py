@@ -84,7 +84,6 @@ def damage(one: OneMember) -> MemoryFiles:
     return one.files
 
 
-@pytest.mark.anyio
 async def test_a_server_that_cannot_restore_says_why_and_gives_its_directory_up() -> None:
     files, config = compacted()
     for _ in range(2):  # DirectoryLocked, if the first had kept it

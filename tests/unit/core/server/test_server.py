@@ -32,7 +32,6 @@ async def answer(server: Server, then: Callable[[], object] = lambda: None) -> N
     await answered.wait()
 
 
-@pytest.mark.anyio
 async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn() -> None:
     files = MemoryFiles()
     async with MemoryTransport(MemoryNetwork()) as transport, anyio.create_task_group() as tasks:
@@ -46,7 +45,6 @@ async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn()
         await server.stop()
 
 
-@pytest.mark.anyio
 async def test_a_server_stops_also_where_closing_its_log_fails() -> None:
     """Reproduces a stop that waited for ever, deaf to cancellation, after the last sync failed."""
     files, failures = MemoryFiles(), list[StorageError]()

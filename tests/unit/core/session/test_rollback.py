@@ -40,7 +40,6 @@ def test_a_new_session_compares_the_log(index, state):
 
 
 @pytest.mark.slow
-@pytest.mark.anyio
 async def test_everything_names_the_rollback_and_a_new_client_works(tmp_path):
     peer, address = (f"127.0.0.1:{port}" for port in free_ports(2))
 

@@ -12,7 +12,6 @@ from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing import MachineHarness
 from tests.support.history.workload import MACHINES
 
-pytestmark = pytest.mark.anyio
 SETTINGS = {
     "counter": {"bounds": (None, 9)},
     "lock": {"lock_delay": 1.5},

@@ -147,7 +147,6 @@ async def test_a_lease_keeps_the_term_for_the_next_client(sim, a, b):
     assert events == ["a starts", "a stops", "a lost", "b starts", "b stops", "b lost"]
 
 
-@pytest.mark.anyio
 async def test_is_leader_reads_the_clock_before_the_event_loop_runs():
     async with folkmoot.open("memory://") as cluster:
         lease = await cluster.lease(60)
@@ -158,7 +157,6 @@ async def test_is_leader_reads_the_clock_before_the_event_loop_runs():
             cluster.client._now = now
 
 
-@pytest.mark.anyio
 async def test_mistakes_are_reported_where_they_are_made():
     async with folkmoot.open("memory://") as cluster:
         election = cluster.election("e", str)

@@ -5,8 +5,6 @@ import pytest
 import folkmoot
 from folkmoot.primitives.coordination import latch_machine
 
-pytestmark = pytest.mark.anyio
-
 
 async def count(cluster: folkmoot.Cluster, *keys: str) -> list[int | None]:
     async with cluster.transaction() as t:

@@ -18,7 +18,7 @@ from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.support.primitives.simulated import simulate_process
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.slow
 
 
 def simulated(test: Callable[[Any], Awaitable[None]]) -> Callable[[], None]:

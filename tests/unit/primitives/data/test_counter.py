@@ -18,8 +18,6 @@ from folkmoot.primitives.data.counter import Counted, Counter, CounterMachine, R
 from tests.support.primitives.fake_resource import resource_of
 from tests.support.primitives.rig import Cluster, rig
 
-pytestmark = pytest.mark.anyio
-
 
 async def test_counting() -> None:
     async with rig(1) as it:

@@ -5,8 +5,6 @@ import pytest
 
 import folkmoot
 
-pytestmark = pytest.mark.anyio
-
 
 async def test_a_parent_that_is_deleted_meanwhile_is_made_again() -> None:
     """Found by `make faults`: create(parents=True) told its caller to make the parent first."""

@@ -19,7 +19,6 @@ from tests.support.core.clients import in_virtual_time, world
 from tests.support.primitives.rig import election, holder_and_waiters, lock, rig
 
 
-@pytest.mark.anyio
 async def test_a_task_is_not_taken_for_one_that_has_ended() -> None:
     """Tasks were remembered by `id()`, which Python gives to the next one."""
     async with rig() as cluster:
@@ -35,7 +34,6 @@ async def test_a_task_is_not_taken_for_one_that_has_ended() -> None:
                 tasks.cancel_scope.cancel()
 
 
-@pytest.mark.anyio
 async def test_who_holds_and_does_not_wait_is_told_no_like_anybody() -> None:
     async with rig() as cluster:
         client = await cluster.client()
@@ -51,7 +49,6 @@ async def test_who_holds_and_does_not_wait_is_told_no_like_anybody() -> None:
         assert (await mine.acquire_nowait()).held
 
 
-@pytest.mark.anyio
 async def test_who_has_given_up_is_not_kept_until_his_timeout() -> None:
     async with rig() as cluster:
         client = await cluster.client()

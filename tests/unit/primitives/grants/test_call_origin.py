@@ -9,8 +9,6 @@ import pytest
 import folkmoot
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
-pytestmark = pytest.mark.anyio
-
 
 async def awaited(call):
     return await call

@@ -21,9 +21,6 @@ from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
 from tests.support.primitives.rig import Cluster, holder_and_waiters, lock, rig
 
-pytestmark = pytest.mark.anyio
-
-
 # Cancellation: no ghost grants (bugs I4)
 
 

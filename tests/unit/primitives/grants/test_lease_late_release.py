@@ -36,7 +36,6 @@ def test_a_late_put_back_leaves_the_next_job_of_the_same_request_alone():
     simulate(main, seed=1)
 
 
-@pytest.mark.anyio
 async def test_the_end_of_a_lease_block_waits_until_its_keys_are_deleted():
     async with folkmoot.open("memory://") as cluster:
         values = cluster.map("m")

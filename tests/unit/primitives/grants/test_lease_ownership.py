@@ -182,7 +182,6 @@ class Seats(kit.Proxy):
         await self._write("hold", seat, **options)
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize("through", ["command", "send", "proxy"])
 async def test_an_unchanged_machine_keeps_state_for_a_lease(through):
     machine = documented("SeatsMachine")["SeatsMachine"]
@@ -202,7 +201,6 @@ async def test_an_unchanged_machine_keeps_state_for_a_lease(through):
         await hold()
 
 
-@pytest.mark.anyio
 async def test_an_unchanged_grant_machine_grants_to_a_lease():
     found = documented("MemoryMachine")
     async with folkmoot.open("memory://", machines=[found["MemoryMachine"]]) as cluster:

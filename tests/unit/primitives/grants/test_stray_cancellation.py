@@ -10,8 +10,6 @@ import pytest
 import folkmoot
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
-pytestmark = pytest.mark.anyio
-
 
 async def await_what_was_cancelled(_: object) -> None:
     future = asyncio.get_running_loop().create_future()

@@ -15,8 +15,6 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.state.resources.directory import Directory
 
-pytestmark = pytest.mark.anyio
-
 Hold = Callable[[], Any]
 
 

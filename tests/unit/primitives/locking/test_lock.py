@@ -27,8 +27,6 @@ from folkmoot.primitives.locking.lock import Granted, Lock, Lost, Released
 from folkmoot.primitives.watching.watch import Resync
 from tests.support.primitives.rig import holder_and_waiters, lock, rig
 
-pytestmark = pytest.mark.anyio
-
 
 async def test_an_uncontended_pair_is_two_entries_and_two_round_trips() -> None:
     async with rig() as cluster:

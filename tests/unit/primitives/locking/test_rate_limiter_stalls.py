@@ -66,7 +66,6 @@ def test_delay_shorter_than_the_interval_keeps_the_reservation():
     assert passed == pytest.approx([0, 2.9, 4], abs=0.1)
 
 
-@pytest.mark.anyio
 async def test_waiter_that_is_always_late_is_not_starved(monkeypatch):
     sleep = AsyncMock(side_effect=[0.3] * 10)
     monkeypatch.setattr(folkmoot.RateLimiter, "_sleep", sleep)

@@ -13,8 +13,6 @@ from folkmoot.core.errors import LockLost, LockTimeout, UsageError
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
 from tests.support.primitives.rig import kept, rig
 
-pytestmark = pytest.mark.anyio
-
 
 def lock(client: Client) -> ReadWriteLock:
     return ReadWriteLock(kept(client.resource("l", "read_write_lock")))

@@ -28,8 +28,6 @@ from folkmoot.primitives.watching.watch import Resync
 from tests.support.primitives.harness import Harness, Twins
 from tests.support.primitives.rig import kept, rig
 
-pytestmark = pytest.mark.anyio
-
 
 def semaphore(client: Client, permits: int = 1, name: str = "s") -> Semaphore:
     config = Semaphore.configuration(permits)

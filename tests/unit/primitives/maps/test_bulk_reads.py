@@ -7,8 +7,6 @@ from folkmoot.core.client.client import ResourceHandle
 from folkmoot.primitives.maps import map_machine
 from tests.support.primitives.rig import rig
 
-pytestmark = pytest.mark.anyio
-
 
 def write_before_read(monkeypatch, is_due, write):
     """Run `write` once, before the first query for which `is_due(name, args)` is true."""

@@ -12,7 +12,6 @@ from folkmoot.testing import simulate
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.primitives.harness import Harness
 
-pytestmark = pytest.mark.anyio
 VALUE, REORDERED = {"a": 1, "b": 2}, {"b": 2, "a": 1}
 
 
@@ -138,7 +137,6 @@ def test_an_ensured_expiry_applies_unless_the_key_has_one(before, ttl, value, le
     assert harness.query(2, "contains", "k") == (value == 1)
 
 
-@pytest.mark.anyio
 async def test_a_transaction_knows_which_counters_have_an_expiry():
     async with folkmoot.open("memory://") as cluster:
         counts = cluster.counter_map("c")

@@ -33,8 +33,6 @@ from folkmoot.primitives.watching.subscription_table import PREFIX_LENGTH_MAX
 from tests.support.primitives.fake_resource import resource_of
 from tests.support.primitives.rig import rig
 
-pytestmark = pytest.mark.anyio
-
 
 @attrs.frozen
 class User:

@@ -18,8 +18,6 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.primitives.harness import Harness
 from tests.support.state.transactions import new_log
 
-pytestmark = pytest.mark.anyio
-
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):

@@ -6,8 +6,6 @@ import pytest
 import folkmoot
 from tests.support.primitives.rig import rig
 
-pytestmark = pytest.mark.anyio
-
 
 async def watched(m):
     with anyio.fail_after(5):

@@ -222,7 +222,6 @@ def test_if_dead_spares_an_item_that_was_retried() -> None:
 
 
 @pytest.mark.parametrize("delay", [-0.5, timedelta(days=-1)])
-@pytest.mark.anyio
 async def test_a_job_whose_time_has_passed_is_ready(delay):
     async with folkmoot.open("memory://") as cluster:
         jobs = cluster.queue("jobs")

@@ -22,8 +22,6 @@ from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.primitives.watching.watch import Resync
 from tests.support.primitives.rig import lock, rig, topic
 
-pytestmark = pytest.mark.anyio
-
 
 async def read(messages: Messages[str] | Consumer[str], count: int) -> list[Any]:
     """Read so many items: values, and gaps as they are."""

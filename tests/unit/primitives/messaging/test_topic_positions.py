@@ -109,7 +109,6 @@ def test_position_that_a_restore_discarded(tmp_path):
     anyio.run(test)
 
 
-@pytest.mark.anyio
 async def test_remove_idle_for_an_existing_topic_has_a_remedy_besides_configure():
     async with folkmoot.open("memory://") as cluster:
         await cluster.topic("t", age=60).publish(1)

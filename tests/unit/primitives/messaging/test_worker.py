@@ -145,7 +145,6 @@ def test_a_job_that_notices_a_close_is_put_back(form, job):
     assert in_virtual_time(test, 3) == [(3, 0, "")]
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize(
     ("error", "fails"),
     [
@@ -188,7 +187,6 @@ async def work(queue, function):
     await queue.worker(function).wait()
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize(
     ("form", "leave", "dead"),
     [
@@ -234,7 +232,6 @@ def test_an_undecodable_job_is_never_dropped_silently(form, releases, calls, kep
     assert (len(seen), "cannot be decoded" in caplog.text) == (calls, not releases)
 
 
-@pytest.mark.anyio
 @pytest.mark.parametrize("form", [work, folkmoot.Queue.run])
 async def test_the_wrong_kind_of_function_uses_no_attempt(jobs, form):
     await jobs.put(1)
@@ -281,7 +278,6 @@ def test_the_loop_continues_after_a_revoked_job_or_a_refused_acknowledgement(for
     assert started == [(99, 1), (0, 1)]
 
 
-@pytest.mark.anyio
 async def test_a_cancelled_run_acknowledges_its_job_and_starts_no_other(jobs):
     async def job(_):
         scope.cancel()
@@ -293,7 +289,6 @@ async def test_a_cancelled_run_acknowledges_its_job_and_starts_no_other(jobs):
     assert [(one.value, one.attempts) for one in await jobs.next(9)] == [(2, 0)]
 
 
-@pytest.mark.anyio
 async def test_a_long_retry_delay_is_kept():
     async with folkmoot.open("memory://") as cluster:
         queue = cluster.queue("jobs", retry_delay=86400)
@@ -302,7 +297,6 @@ async def test_a_long_retry_delay_is_kept():
         assert (await queue.delayed())[0].delay > 86000
 
 
-@pytest.mark.anyio
 async def test_messages_name_the_job_or_the_mistake(jobs):
     for name, value in ("concurrency", 0), ("concurrency", 10**6), ("ttl", 0), ("grace", -1):
         with pytest.raises(folkmoot.UsageError, match=name):
@@ -319,7 +313,6 @@ async def test_messages_name_the_job_or_the_mistake(jobs):
         assert repr(task).startswith(f"<Task of job {number} in queue 'jobs', attempt 1, token")
 
 
-@pytest.mark.anyio
 async def test_a_regular_function_is_refused_before_it_runs(jobs):
     class Handler:
         async def __call__(self, job):
@@ -332,7 +325,6 @@ async def test_a_regular_function_is_refused_before_it_runs(jobs):
         await jobs.worker(function).close()
 
 
-@pytest.mark.anyio
 async def test_leaving_the_block_reports_a_function_that_only_looked_async(jobs):
     await jobs.put(1)
     worker = jobs.worker(wraps(sleep)(lambda _: None))

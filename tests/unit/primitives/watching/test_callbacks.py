@@ -18,7 +18,6 @@ def test_everything_watchable_has_on_change(api):
     assert [one for one in watchable if not hasattr(one, "on_change")] == []
 
 
-@pytest.mark.anyio
 async def test_calls_are_ordered_and_survive_errors(cluster, caplog):
     table, seen = cluster.map("m"), []
 
@@ -36,7 +35,6 @@ async def test_calls_are_ordered_and_survive_errors(cluster, caplog):
     assert (await table.describe(consistency="sequential")).watchers == 0
 
 
-@pytest.mark.anyio
 async def test_callback_can_close_its_handle(cluster):
     topic, seen = cluster.topic("t"), []
 
@@ -53,7 +51,6 @@ async def test_callback_can_close_its_handle(cluster):
     assert seen == [1]
 
 
-@pytest.mark.anyio
 async def test_callback_can_close_the_cluster():
     async with folkmoot.open("memory://") as cluster:
         handle = cluster.map("m").watch(initial=True).on_change(lambda _: cluster.close())
@@ -61,7 +58,6 @@ async def test_callback_can_close_the_cluster():
         assert cluster.state == "closed"
 
 
-@pytest.mark.anyio
 async def test_cancelling_the_block_cancels_the_call(cluster):
     async def hang(_):
         scope.cancel()
@@ -74,7 +70,6 @@ async def test_cancelling_the_block_cancels_the_call(cluster):
     assert handle.error is None
 
 
-@pytest.mark.anyio
 async def test_errors_are_reported(cluster):
     for function in (None, lambda: None, lambda change: (yield)):
         with pytest.raises(folkmoot.UsageError, match="callback"):

@@ -21,8 +21,6 @@ from folkmoot.primitives.watching.watch import Resync
 from tests.support.primitives.fake_resource import resource_of
 from tests.support.primitives.harness import Harness
 
-pytestmark = pytest.mark.anyio
-
 
 class World:
     """A counter or a map, a client with two proxies of it, and another session."""
