@@ -15,8 +15,7 @@ from tools.audit import runtime_dependencies, verdict
 def banned(*arguments: str, source: str = "") -> list[Any]:
     """Return what ruff finds against the bans, with the project's own configuration."""
     command = [sys.executable, "-m", "ruff", "check", "--output-format=json", *arguments]
-    root = ROOT
-    done = subprocess.run(command, input=source, capture_output=True, text=True, cwd=root)
+    done = subprocess.run(command, input=source, capture_output=True, text=True, cwd=ROOT)
     return [one for one in json.loads(done.stdout) if one["code"] in ("TID251", "S102", "S307")]
 
 

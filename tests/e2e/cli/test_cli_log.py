@@ -6,7 +6,6 @@ import json
 import os
 import runpy
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from folkmoot.core.config import JoinConfig, Member, NodeConfig, StorageConfig
 from folkmoot.offline.trial_process import TrialRequest
 from tests import ROOT
 from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.processes import run_python
 
 SHELF = ["shelf", "shelf", 1, {}]
 
@@ -25,14 +25,8 @@ def check(
     directory: Path, shelf: str, *more: str, **environment: str
 ) -> subprocess.CompletedProcess[str]:
     machines = ("--machine", shelf, "--machine", "tests.support.core.shelf:Tally")
-    return subprocess.run(
-        [sys.executable, "-m", "folkmoot.cli", "log", "check", str(directory), *machines, *more],
-        capture_output=True,
-        text=True,
-        timeout=50,
-        cwd=ROOT,
-        env={**os.environ, **environment},
-    )
+    words = ["log", "check", directory, *machines, *more]
+    return run_python("-m", "folkmoot.cli", *words, cwd=ROOT, env={**os.environ, **environment})
 
 
 @pytest.mark.parametrize(
@@ -145,11 +139,9 @@ def noisy(tmp_path):
         cluster.resource(machine, "noisy").command("add")
 
     def run(line, in_command=""):
-        command = [sys.executable, "-m", "folkmoot", *line.split(), "--machine", "noisy:Noisy"]
+        words = ["-m", "folkmoot", *line.split(), "--machine", "noisy:Noisy"]
         environment = {**os.environ, "IN_COMMAND": in_command}
-        return subprocess.run(
-            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=50
-        )
+        return run_python(*words, cwd=tmp_path, env=environment)
 
     return run
 

@@ -398,7 +398,6 @@ HANG_CELLS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "stop", "hook"), rotating_cells(HANG_CELLS, 23))
 async def test_a_hang_costs_as_much_as_a_typing_error(deployed, monkeypatch, kind, stop, hook):
     monkeypatch.setenv("FOLKMOOT_MACHINE_TIMEOUT_S", "0.5")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 
 import anyio
@@ -10,6 +9,7 @@ import anyio
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from tests.support.core.lone_node import over_tcp
+from tests.support.processes import run_python
 from tests.support.snippets import pages
 
 
@@ -41,7 +41,6 @@ def test_a_signal_inside_a_background_task_ends_a_starting_server_cleanly(tmp_pa
     """
     peer, client, absent = free_ports(3)
     options = ["--address", f"127.0.0.1:{peer},127.0.0.1:{client}", "--join", f"127.0.0.1:{absent}"]
-    command = [sys.executable, "-c", program, "server", "--data-dir", tmp_path, *options]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    done = run_python("-c", program, "server", "--data-dir", tmp_path, *options, timeout=30)
     assert done.returncode == 143
     assert "Traceback" not in done.stderr

@@ -10,9 +10,7 @@ from tests.support.gateway.harness import Api, running
 from tests.support.gateway.nginx import nginx
 from tests.support.polling import until
 
-pytestmark = [
-    pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx"),
-]
+pytestmark = pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx")
 
 HOST = "gateway.example.com"
 

@@ -1,11 +1,11 @@
 """A Django project's tests, under Folkmoot's runner and under `folkmoot_isolate`."""
 
 import os
-import subprocess
-import sys
 from importlib.util import find_spec
 
 import pytest
+
+from tests.support.processes import run_python
 
 pytestmark = pytest.mark.skipif(not find_spec("daphne"), reason="needs Channels and daphne")
 
@@ -94,10 +94,7 @@ def run(directory, arguments, method="fork", **files):
         (directory / f"{name}.py").write_text(text)
     env = {**os.environ, "FOLKMOOT_URL": "shared://./real", "METHOD": method}
     env |= {"DJANGO_SETTINGS_MODULE": "settings", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, *arguments.split()]
-    return subprocess.run(
-        command, cwd=directory, env=env, capture_output=True, text=True, check=False, timeout=55
-    )
+    return run_python(*arguments.split(), cwd=directory, env=env, timeout=55)
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,6 @@ from __future__ import annotations
 import gc
 import os
 import signal
-import subprocess
-import sys
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
@@ -21,6 +19,7 @@ from tests.search.planted import planted
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, Outcome, simulate
 from tests.search.sim.trace import APPLIED, SOMETIMES
+from tests.support.processes import run_python
 
 LONG_RUN = 300
 """A campaign of at least this many seeds fails if a coverage counter in `SOMETIMES` stays at zero,
@@ -105,20 +104,8 @@ def _run(options: Options, bug: str) -> Result:
 def repeat(outcome: Outcome) -> str:
     """Rerun under another hash seed. Return an error text if the trace differs, and "" if not."""
     hash_seed = str((outcome.options.seed + 1) % (1 << 32))
-    again = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "tests.search.sim",
-            "--shrink=0",
-            "--options",
-            outcome.options.describe(),
-        ],
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    words = ["-m", "tests.search.sim", "--shrink=0", "--options", outcome.options.describe()]
+    again = run_python(*words, env={**os.environ, "PYTHONHASHSEED": hash_seed}, timeout=None)
     return (
         "" if outcome.digest in again.stdout else f"another trace with PYTHONHASHSEED={hash_seed}"
     )

@@ -328,11 +328,6 @@ class Options:
         """Whether members check each other's identity with the real handshake."""
         return self.mix_up_rate > 0.0
 
-    @property
-    def loses_disks(self) -> bool:
-        """Whether servers lose their disks for good, and others take their place."""
-        return self.member_rate > 0.0
-
     def with_changes(self, changes: str) -> Options:
         """Return these options adapted to a variant, which is one of `CHANGES`."""
         if changes == "nothing":

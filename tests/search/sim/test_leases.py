@@ -1,7 +1,5 @@
 """Runs with leases are clean, and their checks can fail: each catches a broken product."""
 
-from __future__ import annotations
-
 import hmac
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Runs on one host are clean, and fail if any rule of the unsynced tail is removed."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections import Counter

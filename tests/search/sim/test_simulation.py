@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import builtins
 import os
-import subprocess
-import sys
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any
@@ -16,6 +14,7 @@ from tests.search.sim.options import Options
 from tests.search.sim.scheduler import Scheduler, Timer
 from tests.search.sim.simulation import clean, simulate
 from tests.search.sim.trace import SOMETIMES
+from tests.support.processes import run_python
 from tests.support.sampling import scaled
 
 SEEDS = scaled(40, 400)  # one chunk for each quarter
@@ -67,13 +66,7 @@ def test_a_seed_gives_the_same_trace_whatever_strings_hash_to() -> None:
     digests = []
     for hash_seed in ("0", "1", "4242"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        done = subprocess.run(
-            [sys.executable, "-c", program],
-            env=environment,
-            capture_output=True,
-            text=True,
-            check=True,
-        )
+        done = run_python("-c", program, env=environment, check=True, timeout=None)
         digests.append(done.stdout)
     assert digests[0] == digests[1] == digests[2]
     assert len(digests[0]) == 2 * 65

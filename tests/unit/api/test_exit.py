@@ -14,6 +14,7 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import AdminConfig, Member, NodeConfig
 from folkmoot.node import Node
 from folkmoot.transport import shelter
+from tests.support.polling import until
 
 CLEANUP_S = 0.05
 
@@ -62,8 +63,7 @@ class Worker:
                     self.has_saved = True
 
     async def holding(self):
-        while not self.is_holding:  # noqa: ASYNC110
-            await anyio.sleep(0.001)
+        await until(lambda: self.is_holding, interval_s=0.001)
 
 
 def cancel_all():

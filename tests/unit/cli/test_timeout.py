@@ -10,6 +10,7 @@ from folkmoot.core.errors import ConnectionLost
 from folkmoot.primitives.coordination.election import Election
 from folkmoot.primitives.coordination.latch import Latch
 from folkmoot.primitives.locking.semaphore import Semaphore
+from tests.support.polling import until
 
 
 @pytest.mark.parametrize(
@@ -72,8 +73,7 @@ def test_a_slow_leader_is_awaited(monkeypatch):
         if timeout_s < 60:
             gave_up.append(timeout_s)
             raise ConnectionLost("no response")
-        while len(gave_up) < 3:  # noqa: ASYNC110
-            await anyio.sleep(0.001)
+        await until(lambda: len(gave_up) >= 3, interval_s=0.001)
         return View("leader")
 
     monkeypatch.setattr(members, "look", look)

@@ -1,14 +1,12 @@
 """`with_shutdown`: the lifespan protocol, and SIGTERM to a real uvicorn."""
 
-import subprocess
-import sys
-
 import anyio
 import pytest
 
 from folkmoot import UsageError
 from folkmoot.integrations.asgi import with_shutdown
 from folkmoot.sync import shutdown
+from tests.support.processes import run_python
 
 NORMAL = "startup.complete close shutdown.complete"
 
@@ -113,8 +111,7 @@ server.run()
 )
 def test_sigterm_to_uvicorn(arguments, in_lifespan, output, warnings):
     text = f"IN_LIFESPAN = {in_lifespan}{SITE.replace('ARGUMENTS', arguments)}"
-    command = [sys.executable, "-uc", text]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=40)
+    result = run_python("-uc", text, timeout=40)
     assert result.stdout == output, result.stderr
     assert "Finished server process" in result.stderr
     assert result.stderr.count("with_shutdown()") == warnings

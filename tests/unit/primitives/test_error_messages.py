@@ -23,30 +23,29 @@ def fails(kind, start):
     assert str(caught.value).startswith(start)
 
 
-async def test_data_errors_name_the_resource():
-    async with folkmoot.open("memory://") as cluster:
-        version = await cluster.map("m").set("{0}", 1)
-        with fails(folkmoot.ConditionFailed, f"map 'm': key '{{0}}' has version {version}") as got:
-            await cluster.map("m").set("{0}", 2, if_version=0)
-        assert (got.value.data, got.value.applied) == (version, "no")
-        with fails(folkmoot.NotDone, "map 'm': 'create' has nothing to do (its condition"):
-            async with cluster.transaction() as t:
-                t.do(cluster.map("m").create, "{0}", 1)
-        with fails(folkmoot.ConditionFailed, "value 'v': the value has version 0, not 9"):
-            await cluster.value("v").set(1, if_version=9)
-        with fails(folkmoot.OutOfBounds, "counter 'c': -1 is outside the bounds (0, 5)"):
-            await cluster.counter("c", bounds=(0, 5)).add(-1)
-        with fails(folkmoot.OutOfBounds, "list 'l': index -1 is out of range for length 0"):
-            await cluster.list("l").pop()
+async def test_data_errors_name_the_resource(cluster):
+    version = await cluster.map("m").set("{0}", 1)
+    with fails(folkmoot.ConditionFailed, f"map 'm': key '{{0}}' has version {version}") as got:
+        await cluster.map("m").set("{0}", 2, if_version=0)
+    assert (got.value.data, got.value.applied) == (version, "no")
+    with fails(folkmoot.NotDone, "map 'm': 'create' has nothing to do (its condition"):
+        async with cluster.transaction() as t:
+            t.do(cluster.map("m").create, "{0}", 1)
+    with fails(folkmoot.ConditionFailed, "value 'v': the value has version 0, not 9"):
+        await cluster.value("v").set(1, if_version=9)
+    with fails(folkmoot.OutOfBounds, "counter 'c': -1 is outside the bounds (0, 5)"):
+        await cluster.counter("c", bounds=(0, 5)).add(-1)
+    with fails(folkmoot.OutOfBounds, "list 'l': index -1 is out of range for length 0"):
+        await cluster.list("l").pop()
 
-        tree = cluster.tree("t")
-        with fails(folkmoot.ConditionFailed, "tree 't': '/a/b' has no parent; pass parents=True"):
-            await tree.create("/a/b", 1)
-        await tree.create("/a/b", 1, parents=True, owned=True)
-        with fails(folkmoot.ConditionFailed, "tree 't': '/a/b' was created with owned=True"):
-            await tree.create("/a/b/c", 1)
-        with fails(folkmoot.ConditionFailed, "tree 't': '/a' has children; pass recursive=True"):
-            await tree.delete("/a")
+    tree = cluster.tree("t")
+    with fails(folkmoot.ConditionFailed, "tree 't': '/a/b' has no parent; pass parents=True"):
+        await tree.create("/a/b", 1)
+    await tree.create("/a/b", 1, parents=True, owned=True)
+    with fails(folkmoot.ConditionFailed, "tree 't': '/a/b' was created with owned=True"):
+        await tree.create("/a/b/c", 1)
+    with fails(folkmoot.ConditionFailed, "tree 't': '/a' has children; pass recursive=True"):
+        await tree.delete("/a")
 
 
 async def test_limit_errors_name_the_limit(monkeypatch):
@@ -66,22 +65,21 @@ async def test_limit_errors_name_the_limit(monkeypatch):
             await cluster.rate_limiter("r", rate=2).acquire(3)
 
 
-async def test_coordination_errors_name_the_resource():
-    async with folkmoot.open("memory://") as cluster:
-        async with cluster.lock("k") as held:
-            pass
-        with fails(folkmoot.Fenced, f"map 'm': the grant passed as fence= (token {held.token}"):
-            await cluster.map("m").set("a", 1, fence=held)
-        with fails(folkmoot.NotHeld, "lock 'k': the grant with token 99 is not held"):
-            await cluster.resource(LockMachine, "k").command("release", 99)
-        await cluster.barrier("b", parties=2).abort()
-        with fails(folkmoot.BarrierBroken, "barrier 'b': aborted; call reset()"):
-            await cluster.barrier("b", parties=2).wait()
-        with fails(folkmoot.NotHeld, "double barrier 'd': this party is not inside"):
-            await cluster.double_barrier("d", parties=2).leave()
-        await cluster.latch("l").reset(2)
-        with fails(folkmoot.ConditionFailed, "latch 'l': already initialized with count=2, not 3"):
-            await cluster.latch("l", count=3).count_down()
+async def test_coordination_errors_name_the_resource(cluster):
+    async with cluster.lock("k") as held:
+        pass
+    with fails(folkmoot.Fenced, f"map 'm': the grant passed as fence= (token {held.token}"):
+        await cluster.map("m").set("a", 1, fence=held)
+    with fails(folkmoot.NotHeld, "lock 'k': the grant with token 99 is not held"):
+        await cluster.resource(LockMachine, "k").command("release", 99)
+    await cluster.barrier("b", parties=2).abort()
+    with fails(folkmoot.BarrierBroken, "barrier 'b': aborted; call reset()"):
+        await cluster.barrier("b", parties=2).wait()
+    with fails(folkmoot.NotHeld, "double barrier 'd': this party is not inside"):
+        await cluster.double_barrier("d", parties=2).leave()
+    await cluster.latch("l").reset(2)
+    with fails(folkmoot.ConditionFailed, "latch 'l': already initialized with count=2, not 3"):
+        await cluster.latch("l", count=3).count_down()
 
 
 def test_the_replicated_text_is_unchanged():

@@ -33,36 +33,33 @@ async def add_while_watching(cluster):
 @pytest.mark.parametrize(
     "add", [lambda c: c.counter("n").add(), add_in_transaction, add_under_lock, add_while_watching]
 )
-async def test_the_call_after_a_pause_uses_a_new_session(add):
-    async with folkmoot.open("memory://") as cluster:
-        await cluster.counter("n").add()
-        before = cluster.client.session_id
-        pause(cluster)
-        await add(cluster)
-        assert await cluster.counter("n").get() == 2
-        assert cluster.client.session_id != before
+async def test_the_call_after_a_pause_uses_a_new_session(cluster, add):
+    await cluster.counter("n").add()
+    before = cluster.client.session_id
+    pause(cluster)
+    await add(cluster)
+    assert await cluster.counter("n").get() == 2
+    assert cluster.client.session_id != before
 
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("hold", [lambda c: c.lock("l"), lambda c: c.group("g").join(1)])
-async def test_a_write_after_a_pause_fails_if_something_was_held(hold):
-    async with folkmoot.open("memory://") as cluster:
-        with suppress(folkmoot.LockLost, folkmoot.SessionExpired):
-            async with hold(cluster):
+async def test_a_write_after_a_pause_fails_if_something_was_held(cluster, hold):
+    with suppress(folkmoot.LockLost, folkmoot.SessionExpired):
+        async with hold(cluster):
+            pause(cluster)
+            await cluster.counter("n").add()
+    assert await cluster.counter("n").add() == 1
+
+
+async def test_a_block_that_outlives_its_session_does_not_write_in_the_next(cluster):
+    with suppress(folkmoot.LockLost):
+        async with cluster.lock("l"):
+            with anyio.CancelScope(shield=True):  # as while it waits for a worker thread
                 pause(cluster)
-                await cluster.counter("n").add()
-        assert await cluster.counter("n").add() == 1
-
-
-async def test_a_block_that_outlives_its_session_does_not_write_in_the_next():
-    async with folkmoot.open("memory://") as cluster:
-        with suppress(folkmoot.LockLost):
-            async with cluster.lock("l"):
-                with anyio.CancelScope(shield=True):  # as while it waits for a worker thread
-                    pause(cluster)
-                    await cluster.counter("n").get()
-                await cluster.counter("n").add()
-        assert await cluster.counter("n").add() == 1
+                await cluster.counter("n").get()
+            await cluster.counter("n").add()
+    assert await cluster.counter("n").add() == 1
 
 
 def test_the_default_timeout_limits_requests_but_not_waits():
@@ -196,19 +193,18 @@ def test_a_member_of_a_deleted_group_cannot_return_by_an_update():
 @pytest.mark.rotating
 @pytest.mark.parametrize("add", [lambda c: c.counter("n").add(), add_in_transaction])
 @pytest.mark.parametrize("noticed_by", ["write", "check", "acquire"])
-async def test_a_lost_bare_grant_is_reported_before_its_acquirer_writes(add, noticed_by):
-    async with folkmoot.open("memory://") as cluster:
-        grant = await cluster.lock("l").acquire()
-        pause(cluster)
-        await cluster.counter("n").get()
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(add, cluster)  # other tasks are unaffected
-        if noticed_by == "write":
-            with pytest.raises(folkmoot.SessionExpired, match="the lock 'l'"):
-                await add(cluster)
-        elif noticed_by == "check":
-            assert not grant.held
-        else:
-            await cluster.lock("l").acquire()
-        assert await cluster.counter("n").add() == 2
-        assert not cluster.client.unreported
+async def test_a_lost_bare_grant_is_reported_before_its_acquirer_writes(cluster, add, noticed_by):
+    grant = await cluster.lock("l").acquire()
+    pause(cluster)
+    await cluster.counter("n").get()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(add, cluster)  # other tasks are unaffected
+    if noticed_by == "write":
+        with pytest.raises(folkmoot.SessionExpired, match="the lock 'l'"):
+            await add(cluster)
+    elif noticed_by == "check":
+        assert not grant.held
+    else:
+        await cluster.lock("l").acquire()
+    assert await cluster.counter("n").add() == 2
+    assert not cluster.client.unreported

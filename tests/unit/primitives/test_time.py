@@ -68,12 +68,11 @@ def test_a_rate_limiter_takes_back_more_places_than_it_remembers(order: str) -> 
     assert client.do(limiter, "acquire", 1, 0) <= 60_000 / 7 + 1
 
 
-async def test_durations_of_nothing() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        with pytest.raises(folkmoot.WouldBlock):
-            await cluster.queue("jobs").get(timeout=timedelta(0))
-        with pytest.raises(folkmoot.UsageError, match="per=0: the period must be at least"):
-            cluster.rate_limiter("mails", rate=1, per=0)
+async def test_durations_of_nothing(cluster) -> None:
+    with pytest.raises(folkmoot.WouldBlock):
+        await cluster.queue("jobs").get(timeout=timedelta(0))
+    with pytest.raises(folkmoot.UsageError, match="per=0: the period must be at least"):
+        cluster.rate_limiter("mails", rate=1, per=0)
 
 
 async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_path: Path) -> None:

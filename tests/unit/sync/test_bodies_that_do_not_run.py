@@ -59,16 +59,14 @@ def test_a_future_that_is_done_is_a_result() -> None:
         assert cluster.exclusive("lock")(lambda: future)() is future
 
 
-def test_a_generator_expression_is_a_result() -> None:
-    with folkmoot.sync.open("memory://") as cluster:
-        assert [*cluster.exclusive("lock")(lambda: (2 * n for n in (1, 2)))()] == [2, 4]
+def test_a_generator_expression_is_a_result(cluster) -> None:
+    assert [*cluster.exclusive("lock")(lambda: (2 * n for n in (1, 2)))()] == [2, 4]
 
 
-def test_a_generator_does_not_use_up_a_job() -> None:
-    with folkmoot.sync.open("memory://") as cluster:
-        jobs = cluster.queue("jobs", int)
-        jobs.put(1)
-        with pytest.raises(UsageError, match="generator"):
-            jobs.run(lambda job: generator(job, 1))
-        left = jobs.describe()
-        assert left.ready + left.delayed == 1
+def test_a_generator_does_not_use_up_a_job(cluster) -> None:
+    jobs = cluster.queue("jobs", int)
+    jobs.put(1)
+    with pytest.raises(UsageError, match="generator"):
+        jobs.run(lambda job: generator(job, 1))
+    left = jobs.describe()
+    assert left.ready + left.delayed == 1

@@ -15,6 +15,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="no shared://")]
 WITHIN_S = 8
@@ -257,8 +258,7 @@ def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, shared_url, pool, 
     pool.submit(campaign.close)
     with folkmoot.sync.open(shared_url) as other:
         counter = other.counter(f"{name}/cleanup")
-        while not counter.describe().waiting:
-            time.sleep(0.01)
+        wait_until(lambda: counter.describe().waiting)
         pool.submit(cluster.close if ending == "close" else other.lock(name).break_lock)
         while grant.held:
             time.sleep(0.01)

@@ -45,18 +45,16 @@ def test_closing_the_cluster_lets_a_holder_save_a_checkpoint(tmp_path, waits_in)
         assert again.map("m").get("k") == "final"
 
 
-def test_an_evicted_holder_still_cannot_write():
-    with folkmoot.sync.open("memory://") as cluster:
+def test_an_evicted_holder_still_cannot_write(cluster):
+    def work():
+        with cluster.lock("x") as held:
+            threading.Thread(target=cluster.lock("x").break_lock).start()
+            held.lost.wait()
+            cluster.map("m").set("k", "late")
 
-        def work():
-            with cluster.lock("x") as held:
-                threading.Thread(target=cluster.lock("x").break_lock).start()
-                held.lost.wait()
-                cluster.map("m").set("k", "late")
-
-        with pytest.raises(LockLost):
-            work()
-        assert cluster.map("m").get("k") is None
+    with pytest.raises(LockLost):
+        work()
+    assert cluster.map("m").get("k") is None
 
 
 EXITING = """

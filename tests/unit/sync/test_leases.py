@@ -9,28 +9,26 @@ import folkmoot.sync
 from folkmoot import LeaseLost, UsageError
 
 
-def test_a_lease_block_reports_its_loss_to_the_thread():
-    with folkmoot.sync.open("memory://") as cluster:
-        lease = cluster.lease(60)
+def test_a_lease_block_reports_its_loss_to_the_thread(cluster):
+    lease = cluster.lease(60)
 
-        def work():
-            with lease, cluster.lock("x").hold(lease=lease):
-                cluster.revoke_lease(lease.number)
-                cluster.counter("c").add(1)
+    def work():
+        with lease, cluster.lock("x").hold(lease=lease):
+            cluster.revoke_lease(lease.number)
+            cluster.counter("c").add(1)
 
-        with pytest.raises(LeaseLost):
-            work()
-        assert cluster.counter("c").get() == 0
+    with pytest.raises(LeaseLost):
+        work()
+    assert cluster.counter("c").get() == 0
 
 
-def test_a_lease_block_revokes_at_its_end():
-    with folkmoot.sync.open("memory://") as cluster:
-        with cluster.lease(60) as lease:
-            cluster.map("m").set("k", 1, lease=lease)
-            grant = cluster.lock("x").acquire(lease=lease)
-            with pytest.raises(UsageError, match="already entered"):
-                lease.__enter__()
-        assert (cluster.map("m").get("k"), grant.held, cluster.leases()) == (None, False, [])
+def test_a_lease_block_revokes_at_its_end(cluster):
+    with cluster.lease(60) as lease:
+        cluster.map("m").set("k", 1, lease=lease)
+        grant = cluster.lock("x").acquire(lease=lease)
+        with pytest.raises(UsageError, match="already entered"):
+            lease.__enter__()
+    assert (cluster.map("m").get("k"), grant.held, cluster.leases()) == (None, False, [])
 
 
 @pytest.mark.slow
@@ -47,11 +45,10 @@ def test_a_closed_directory_keeps_a_lease_and_counts_the_time(tmp_path):
         assert cluster.lock("long").acquire_nowait(lease=found).token == token
 
 
-def test_a_transaction_writes_for_a_lease():
-    with folkmoot.sync.open("memory://") as cluster:
-        lease, status = cluster.lease(60), cluster.map("status")
-        with cluster.transaction() as t:
-            t.do(status.set, "17", "running", lease=lease)
-        assert status.get("17") == "running"
-        lease.revoke()
-        assert status.get("17") is None
+def test_a_transaction_writes_for_a_lease(cluster):
+    lease, status = cluster.lease(60), cluster.map("status")
+    with cluster.transaction() as t:
+        t.do(status.set, "17", "running", lease=lease)
+    assert status.get("17") == "running"
+    lease.revoke()
+    assert status.get("17") is None

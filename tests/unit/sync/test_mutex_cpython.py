@@ -4,11 +4,11 @@ import _thread
 import itertools
 import queue
 import threading
-import time
 
 import pytest
 
 import folkmoot.sync
+from tests.support.polling import wait_until
 
 lock_tests = pytest.importorskip("test.lock_tests", reason="this Python has no `test` package")
 
@@ -61,7 +61,4 @@ def test_a_foreign_thread_is_listed_only_while_it_runs():
         _thread.start_new_thread(use_mutex, ())
         thread = seen.get(timeout=10)
         assert thread is not None, "an exit would not wait for a holder that is not listed"
-        deadline = time.monotonic() + 5
-        while thread in threading.enumerate() and time.monotonic() < deadline:
-            time.sleep(0.01)
-        assert thread not in threading.enumerate()
+        wait_until(lambda: thread not in threading.enumerate(), 5)

@@ -42,28 +42,27 @@ PROBES = {
 @pytest.mark.parametrize("probe", PROBES)
 @pytest.mark.parametrize("stage", ["overdue", "doomed", "replaced"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_loss_is_visible_at_each_stage_of_the_expiry(kind, stage, probe):
-    with folkmoot.sync.open("memory://") as cluster:
-        grant, client = KINDS[kind](cluster), cluster.session().cluster.client
-        assert not PROBES[probe](grant)
-        stopped, resume, core = threading.Event(), threading.Event(), client.core
+def test_a_loss_is_visible_at_each_stage_of_the_expiry(cluster, kind, stage, probe):
+    grant, client = KINDS[kind](cluster), cluster.session().cluster.client
+    assert not PROBES[probe](grant)
+    stopped, resume, core = threading.Event(), threading.Event(), client.core
 
-        def stop_halfway():
-            if stage == "overdue":
-                core.signs.alive_at -= 60
-            elif stage == "doomed":
-                core.deadline_passed(client._now())
-            else:
-                core._on_session_ended(client._now(), [core.session.id, "expired", 1])
-            stopped.set()
-            resume.wait(10)
+    def stop_halfway():
+        if stage == "overdue":
+            core.signs.alive_at -= 60
+        elif stage == "doomed":
+            core.deadline_passed(client._now())
+        else:
+            core._on_session_ended(client._now(), [core.session.id, "expired", 1])
+        stopped.set()
+        resume.wait(10)
 
-        thread.this_process().start().post(stop_halfway)
-        try:
-            assert stopped.wait(10)
-            assert PROBES[probe](grant)
-        finally:
-            resume.set()
+    thread.this_process().start().post(stop_halfway)
+    try:
+        assert stopped.wait(10)
+        assert PROBES[probe](grant)
+    finally:
+        resume.set()
 
 
 def test_a_released_grant_is_not_lost_when_its_session_ends():

@@ -2,7 +2,6 @@
 
 import asyncio
 import pickle  # noqa: TID251 - as a process pool copies a cluster
-import subprocess
 import sys
 import threading
 import types
@@ -16,6 +15,7 @@ from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
 from folkmoot.transport import shelter
 from tests.support.polling import wait_until
+from tests.support.processes import run_python
 
 
 @pytest.fixture(scope="module")
@@ -240,8 +240,7 @@ while len(begun) < 2:
 def test_an_exit_finishes_one_job_and_puts_a_stuck_one_back(url, jobs, before, after):
     for seconds in 1, 999, 0:
         jobs.put(seconds)
-    command = [sys.executable, "-c", before + PROGRAM + after, url]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=40, check=True)
+    ended = run_python("-c", before + PROGRAM + after, url, timeout=40, check=True)
     assert "Traceback" not in ended.stderr
     assert left_in(jobs) == [(999, 0), (0, 0)]
 

@@ -2,8 +2,6 @@
 
 import copy
 import queue
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,6 +9,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
+from tests.support.processes import run_python
 
 
 def test_threads_see_whole_transactions(cluster):
@@ -155,7 +154,7 @@ def test_exit_is_no_failure_of_a_running_callback():
         table.set("a", 1)
         running.wait()
     """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    done = run_python("-c", program)
     assert (done.stdout, done.stderr) == ("True\n", "")
 
 
@@ -194,6 +193,5 @@ print(view["a"], seen.get(timeout=20))
 @pytest.mark.parametrize("host", ["threading", "gevent"])
 def test_fork_and_exit_without_closing(folkmoot_servers, host):
     patch = "from gevent import monkey; monkey.patch_all()" if host == "gevent" else ""
-    command = [sys.executable, "-Wignore::DeprecationWarning", "-c", patch + PROGRAM]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=40)
+    done = run_python("-Wignore::DeprecationWarning", "-c", patch + PROGRAM, timeout=40)
     assert (done.returncode, done.stdout, done.stderr) == (0, "3 3\n", "")

@@ -2,8 +2,6 @@
 
 import os
 import runpy
-import subprocess
-import sys
 from collections.abc import Mapping
 from random import Random
 from typing import Any, ClassVar
@@ -16,6 +14,7 @@ from folkmoot import kit
 from folkmoot.core.state.applying.answers import BadAnswer
 from folkmoot.testing import MachineHarness, check_machine, simulate
 from tests import ROOT
+from tests.support.processes import run_python
 
 
 class Shelf(kit.Machine):
@@ -202,12 +201,8 @@ def test_the_order_of_a_set_shows_in_the_digest() -> None:
         "print(check_machine(Shelf, operations), check_machine(Unordered, listing))"
     )
     found = [
-        subprocess.run(
-            [sys.executable, "-c", code],
-            env={**os.environ, "PYTHONHASHSEED": seed},
-            check=True,
-            capture_output=True,
-            text=True,
+        run_python(
+            "-c", code, env={**os.environ, "PYTHONHASHSEED": seed}, check=True
         ).stdout.split()
         for seed in ("1", "2")
     ]

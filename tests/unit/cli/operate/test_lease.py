@@ -10,6 +10,7 @@ import pytest
 
 import folkmoot
 from tests.support.cli.runner import cli
+from tests.support.polling import wait_until
 
 EXCLUSIVE = ["lock x", "lock x --write", "elect x", "semaphore x"]
 
@@ -197,8 +198,7 @@ def test_a_leader_ends_its_command_before_it_yields(shell, create, application):
 
         candidate = threading.Thread(target=lead)
         candidate.start()
-        while len(waiting := election.describe().candidates) < 1:
-            time.sleep(0.01)
+        waiting = wait_until(lambda: election.describe().candidates)
         election.transfer_to(waiting[-1])
         candidate.join()
 

@@ -14,9 +14,6 @@ from folkmoot.core.types import NodeId
 from tests.support.raft.network import Network, command, voters
 from tests.support.raft.single import Single, append, batches, in_office, to
 
-T = 0.5
-
-
 # -- limits and refusals -----------------------------------------------------------------------
 
 

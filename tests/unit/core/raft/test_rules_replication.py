@@ -22,9 +22,6 @@ from tests.support.raft.single import (
     to,
 )
 
-T = 0.5
-
-
 # -- §3.5 log replication ----------------------------------------------------------------------
 
 

@@ -54,6 +54,11 @@ def restart(world, member):
 # -- one small disk ------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def world():
+    return cluster(LARGE, LARGE, LARGE)
+
+
 def test_a_full_follower_stops_storing_and_reports_it():
     world, _ = with_full_follower()
     small = world[3]
@@ -126,9 +131,8 @@ def test_a_new_leader_sends_a_full_follower_no_old_backlog():
     assert world[3].files.free_bytes() > STORAGE.log_room_bytes + SEGMENT
 
 
-def test_a_full_follower_learns_that_a_shortage_has_ended():
+def test_a_full_follower_learns_that_a_shortage_has_ended(world):
     """If it missed that announcement, it would store new data as if the quorum needed it."""
-    world = cluster(LARGE, LARGE, LARGE)
     writer = Writer(world)
     leave_free(world[3], 3 * SEGMENT)
     world.run(2)
@@ -186,8 +190,7 @@ def test_writes_are_refused_before_a_majority_is_full(disks):
     world.settle()
 
 
-def test_a_low_follower_counts_once_the_majority_needs_it():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_low_follower_counts_once_the_majority_needs_it(world):
     writer = Writer(world)
     leave_free(world[3], 12 * SEGMENT)
     world.run(2)
@@ -199,8 +202,7 @@ def test_a_low_follower_counts_once_the_majority_needs_it():
     writer.wait_for_space()
 
 
-def test_a_member_that_lags_does_not_make_up_for_a_low_one():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_member_that_lags_does_not_make_up_for_a_low_one(world):
     writer = Writer(world)
     world[2].write = lambda: None  # its disk hangs, but it answers heartbeats
     writer.set("a", b"")
@@ -265,8 +267,7 @@ def test_deletes_rescue_a_compaction_that_does_not_fit():
 # -- who leads -----------------------------------------------------------------------------------
 
 
-def test_a_low_leader_gives_way_to_a_majority_with_space():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_low_leader_gives_way_to_a_majority_with_space(world):
     world[1].kill()
     config = world.configs[0]
     world[1].where = {"members": world.configs, "priority": 10}
@@ -285,8 +286,7 @@ def test_a_low_leader_gives_way_to_a_majority_with_space():
 @pytest.mark.rotating
 @pytest.mark.parametrize(("server", "free_bytes"), [(1, 12 * SEGMENT), (2, 0)])
 @pytest.mark.parametrize("noticed_by", ["timer", "write"])
-def test_no_write_is_rejected_while_a_low_leader_gives_way(noticed_by, server, free_bytes):
-    world = cluster(LARGE, LARGE, LARGE)
+def test_no_write_is_rejected_while_a_low_leader_gives_way(world, noticed_by, server, free_bytes):
     world.run(10)
     writer = Writer(world, server)
     leave_free(world[1], free_bytes)
@@ -298,8 +298,7 @@ def test_no_write_is_rejected_while_a_low_leader_gives_way(noticed_by, server, f
     assert world.leader_id != 1
 
 
-def test_a_leader_that_becomes_low_right_after_a_transfer_rejects_no_write():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_leader_that_becomes_low_right_after_a_transfer_rejects_no_write(world):
     world.run(2)
     writer = Writer(world, 3)
     world[1].replica.raft.transfer_leadership(2, world.now)
@@ -310,8 +309,7 @@ def test_a_leader_that_becomes_low_right_after_a_transfer_rejects_no_write():
 
 
 @pytest.mark.parametrize("obstacle", ["shared disk", "lost reports"])
-def test_a_low_leader_that_cannot_give_way_rejects_writes_soon(obstacle, monkeypatch):
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_low_leader_that_cannot_give_way_rejects_writes_soon(world, obstacle, monkeypatch):
     world.run(10)
     writer, space = Writer(world), world[1].replica.space
     for member in world.up if obstacle == "shared disk" else [world[1]]:
@@ -323,8 +321,7 @@ def test_a_low_leader_that_cannot_give_way_rejects_writes_soon(obstacle, monkeyp
     assert world.now - began < (1.5 if obstacle == "shared disk" else 3.5)
 
 
-def test_members_that_share_a_disk_keep_their_leader():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_members_that_share_a_disk_keep_their_leader(world):
     world.run(10)
     term = world.leader.replica.raft.term
     for member in world.up:
@@ -422,8 +419,7 @@ def test_the_capacity_is_what_the_disk_then_holds():
     assert capacity == pytest.approx(count * len(VALUE), rel=0.1)
 
 
-def test_a_member_of_an_earlier_release_gets_only_frames_that_it_knows():
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_member_of_an_earlier_release_gets_only_frames_that_it_knows(world):
     for member in (world[1], world[2]):
         member.replica.peer_up(3, {"types": {"": 3}})
         leave_free(member, 12 * SEGMENT)
@@ -439,8 +435,7 @@ def test_a_member_of_an_earlier_release_gets_only_frames_that_it_knows():
 @pytest.mark.parametrize(
     ("free_bytes", "is_news"), [(None, False), (LARGE // 2, True), (12 * SEGMENT, True)]
 )
-def test_frequent_measurements_report_only_news(free_bytes, is_news):
-    world = cluster(LARGE, LARGE, LARGE)
+def test_frequent_measurements_report_only_news(world, free_bytes, is_news):
     world.run(2)
     frames, space = [], world[2].replica.space
     world.pass_on = lambda one: frames.append(one) or [one]
@@ -463,8 +458,7 @@ def test_frequent_measurements_report_only_news(free_bytes, is_news):
 @pytest.mark.rotating
 @pytest.mark.parametrize("server", [1, 2])
 @pytest.mark.parametrize("error", [Overloaded, StorageFull, Unavailable])
-def test_a_keep_alive_outlasts_the_refusal_of_its_batch(error, server, monkeypatch):
-    world = cluster(LARGE, LARGE, LARGE)
+def test_a_keep_alive_outlasts_the_refusal_of_its_batch(world, error, server, monkeypatch):
     client, sizes = Writer(world, server), []
 
     def refuse(_raft, batch, *_):

@@ -30,6 +30,7 @@ from folkmoot.core.storage.metadata.known_faults import write_known_faults
 from folkmoot.core.storage.metadata.outcomes_file import OutcomesFile
 from folkmoot.offline.trial import trial_on_copy
 from folkmoot.primitives import BUILTIN_MACHINES
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.runner import cli
 from tests.support.polling import until
 
@@ -157,11 +158,6 @@ class Site:
 class Desk(kit.Proxy):
     async def book(self, name, seats, **options):
         return await self._write("book", name, seats, **options)
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 @pytest.fixture

@@ -137,6 +137,11 @@ class Traffic:
         self.world.step = self._step  # type: ignore[method-assign]
 
 
+@pytest.fixture
+def world():
+    return cluster()
+
+
 def test_what_was_acknowledged_before_is_in_it_while_traffic_goes_on() -> None:
     world = cluster(3)
     for at in range(60):
@@ -156,8 +161,7 @@ def test_what_was_acknowledged_before_is_in_it_while_traffic_goes_on() -> None:
     assert not pins(world.leader)
 
 
-def test_a_snapshot_that_is_there_is_enough() -> None:
-    world = cluster()
+def test_a_snapshot_that_is_there_is_enough(world) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     first = operator.save(world.leader.replica.multiplexer.index)
@@ -174,8 +178,7 @@ def test_a_follower_can_be_asked_too() -> None:
     assert backup.table.point.index >= index
 
 
-def test_what_was_begun_stays_readable_while_compactions_go_on() -> None:
-    world = cluster()
+def test_what_was_begun_stays_readable_while_compactions_go_on(world) -> None:
     for at in range(30):
         world.put(f"k{at}", "." * 100)
     member = world.leader
@@ -198,11 +201,10 @@ def test_what_was_begun_stays_readable_while_compactions_go_on() -> None:
     assert not before & set(member.files.list("prefix")), "nobody needs them any more"
 
 
-def test_a_read_under_way_when_its_backup_ends_finds_its_file() -> None:
+def test_a_read_under_way_when_its_backup_ends_finds_its_file(world) -> None:
     """Reproduces a server that stopped: 1. a read is posted, then its connection closes; 2. a
     compaction that replaces the files is installed; 3. the read finds no file.
     """
-    world = cluster()
     for at in range(30):
         world.put(f"k{at}", at)
     member = world.leader
@@ -219,8 +221,7 @@ def test_a_read_under_way_when_its_backup_ends_finds_its_file() -> None:
     assert not pins(member)
 
 
-def test_so_many_at_once_and_no_more() -> None:
-    world = cluster()
+def test_so_many_at_once_and_no_more(world) -> None:
     world.put("a", 1)
     index = world.leader.replica.multiplexer.index
     operators = [Operator(world, world.leader) for _ in range(BACKUPS_MAX + 1)]
@@ -235,9 +236,8 @@ def test_so_many_at_once_and_no_more() -> None:
     operators[-1].begin(index)
 
 
-def test_an_index_that_never_comes_takes_no_place() -> None:
+def test_an_index_that_never_comes_takes_no_place(world) -> None:
     """Reproduces four idle connections that kept everybody from saving a backup."""
-    world = cluster()
     world.put("a", 1)
     for _ in range(BACKUPS_MAX):
         assert Operator(world, world.leader).ask("snapshot_begin", 1 << 60)[0] is None
@@ -246,8 +246,7 @@ def test_an_index_that_never_comes_takes_no_place() -> None:
 
 
 @pytest.mark.parametrize("asks_for", ["the same files", "newer files", "the same bytes"])
-def test_one_that_stands_still_gives_way(asks_for: str) -> None:
-    world = cluster()
+def test_one_that_stands_still_gives_way(world, asks_for: str) -> None:
     world.put("a", 1)
     multiplexer = world.leader.replica.multiplexer
     index = multiplexer.index
@@ -268,8 +267,7 @@ def test_one_that_stands_still_gives_way(asks_for: str) -> None:
     newcomer.save(index)
 
 
-def test_one_host_does_not_take_all_places() -> None:
-    world = cluster()
+def test_one_host_does_not_take_all_places(world) -> None:
     world.put("a", 1)
     index = world.leader.replica.multiplexer.index
     for _ in range(BACKUPS_MAX):
@@ -282,8 +280,7 @@ def test_one_host_does_not_take_all_places() -> None:
 
 
 @pytest.mark.slow
-def test_one_that_nobody_reads_is_given_up() -> None:
-    world = cluster()
+def test_one_that_nobody_reads_is_given_up(world) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     operator.begin(world.leader.replica.multiplexer.index)
@@ -296,8 +293,7 @@ def test_one_that_nobody_reads_is_given_up() -> None:
     assert (code, "closed" in text) == ("bad_command", True)
 
 
-def test_one_whose_connection_goes_while_it_is_opened_is_closed() -> None:
-    world = cluster()
+def test_one_whose_connection_goes_while_it_is_opened_is_closed(world) -> None:
     world.put("a", 1)
     member = world.leader
     index = member.replica.multiplexer.index
@@ -321,8 +317,7 @@ def test_one_whose_connection_goes_while_it_is_opened_is_closed() -> None:
         ([99, 0, 1], "of file 99"),
     ],
 )
-def test_what_cannot_be_read_is_refused(arguments: list[Any], said: str) -> None:
-    world = cluster()
+def test_what_cannot_be_read_is_refused(world, arguments: list[Any], said: str) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     assert operator.ask("snapshot_read", 0, 0, 10)[0] == "bad_command", "none is open"
@@ -332,8 +327,7 @@ def test_what_cannot_be_read_is_refused(arguments: list[Any], said: str) -> None
     assert said in text
 
 
-def test_reads_that_wait_are_limited() -> None:
-    world = cluster()
+def test_reads_that_wait_are_limited(world) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     operator.begin(world.leader.replica.multiplexer.index)
@@ -377,8 +371,7 @@ def test_what_waits_for_the_rate_is_not_taken_for_silence(monkeypatch: pytest.Mo
     ]
 
 
-def test_one_that_is_begun_anew_lets_its_first_files_go() -> None:
-    world = cluster()
+def test_one_that_is_begun_anew_lets_its_first_files_go(world) -> None:
     world.put("a", 1)
     member = world.leader
     operator = Operator(world, member)
@@ -390,8 +383,9 @@ def test_one_that_is_begun_anew_lets_its_first_files_go() -> None:
     assert not pins(member)
 
 
-def test_an_index_that_is_not_committed_is_waited_for_and_nothing_is_compacted_for_it() -> None:
-    world = cluster()
+def test_an_index_that_is_not_committed_is_waited_for_and_nothing_is_compacted_for_it(
+    world,
+) -> None:
     world.put("a", 1)
     member = world.leader
     operator = Operator(world, member)
@@ -402,8 +396,7 @@ def test_an_index_that_is_not_committed_is_waited_for_and_nothing_is_compacted_f
     assert not member.replica.compacting.is_due
 
 
-def test_a_full_disk_is_told_instead_of_waiting_for_ever() -> None:
-    world = cluster()
+def test_a_full_disk_is_told_instead_of_waiting_for_ever(world) -> None:
     world.put("a", 1)
     member = world.leader
     index = member.replica.multiplexer.index
@@ -417,8 +410,7 @@ def test_a_full_disk_is_told_instead_of_waiting_for_ever() -> None:
     assert "too full for the compaction" in text
 
 
-def test_status_says_how_many_there_are() -> None:
-    world = cluster()
+def test_status_says_how_many_there_are(world) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     assert operator.ask("status")[1]["backups"] == 0
@@ -426,8 +418,7 @@ def test_status_says_how_many_there_are() -> None:
     assert operator.ask("status")[1]["backups"] == 1
 
 
-def test_an_operation_that_is_not_known_is_told_with_those_that_are() -> None:
-    world = cluster()
+def test_an_operation_that_is_not_known_is_told_with_those_that_are(world) -> None:
     code, text = Operator(world, world.leader).ask("snapshot")
     assert code == "bad_command"
     assert "snapshot_begin" in text

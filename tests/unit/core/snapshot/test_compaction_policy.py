@@ -160,8 +160,12 @@ class Bench:
 # -- when ------------------------------------------------------------------------------------------
 
 
-def test_the_state_is_frozen_at_a_boundary_once_enough_was_applied() -> None:
-    bench = Bench()
+@pytest.fixture
+def bench() -> Bench:
+    return Bench()
+
+
+def test_the_state_is_frozen_at_a_boundary_once_enough_was_applied(bench: Bench) -> None:
     bench.apply(1000)
     bench.storage.boundaries = [bench.index]
     bench.turn()
@@ -182,8 +186,7 @@ def test_the_state_is_frozen_at_a_boundary_once_enough_was_applied() -> None:
     assert bench.raft.index == frozen.index, "the members as of the index"
 
 
-def test_there_is_one_compaction_at_a_time() -> None:
-    bench = Bench()
+def test_there_is_one_compaction_at_a_time(bench: Bench) -> None:
     bench.freeze()
     bench.apply(5000)
     bench.storage.boundaries.append(bench.index)
@@ -194,8 +197,7 @@ def test_there_is_one_compaction_at_a_time() -> None:
     assert len(bench.storage.frozen) == 2
 
 
-def test_the_next_waits_for_as_much_log_as_the_last_wrote_of_records() -> None:
-    bench = Bench()
+def test_the_next_waits_for_as_much_log_as_the_last_wrote_of_records(bench: Bench) -> None:
     frozen = bench.freeze()
     bench.storage.then(50_000)
     assert bench.policy.index == frozen.index
@@ -228,8 +230,7 @@ def test_a_turn_serialises_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- because somebody wants it ---------------------------------------------------------------------
 
 
-def test_what_is_wanted_is_sealed_for() -> None:
-    bench = Bench()
+def test_what_is_wanted_is_sealed_for(bench: Bench) -> None:
     bench.apply(1)
     assert not bench.policy.request(bench.index)
     bench.turn()
@@ -251,8 +252,9 @@ def test_what_is_wanted_is_sealed_for() -> None:
 # -- a full disk, and a compaction that was stopped ------------------------------------------------
 
 
-def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_segment() -> None:
-    bench = Bench()
+def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_segment(
+    bench: Bench,
+) -> None:
     frozen = bench.freeze()
     bench.storage.jobs.clear()
     bench.storage.then(None)
@@ -284,9 +286,10 @@ def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_seg
     assert bench.storage.jobs[:1] == [Roll()]
 
 
-def test_what_is_wanted_is_not_tried_again_in_every_turn_while_the_disk_is_full() -> None:
+def test_what_is_wanted_is_not_tried_again_in_every_turn_while_the_disk_is_full(
+    bench: Bench,
+) -> None:
     """Reproduces a server that froze and compacted in each turn, for a backup that waited."""
-    bench = Bench()
     frozen = bench.freeze()
     bench.policy.request(frozen.index)
     bench.storage.then(None)
@@ -298,8 +301,7 @@ def test_what_is_wanted_is_not_tried_again_in_every_turn_while_the_disk_is_full(
     assert len(bench.storage.frozen) == 2
 
 
-def test_a_freeze_takes_the_place_of_another_try() -> None:
-    bench = Bench()
+def test_a_freeze_takes_the_place_of_another_try(bench: Bench) -> None:
     bench.freeze()
     bench.storage.then(None)
     bench.turn(10.0)
@@ -314,8 +316,7 @@ def test_a_freeze_takes_the_place_of_another_try() -> None:
     assert len(bench.storage.frozen) == 2
 
 
-def test_nothing_is_begun_and_nothing_is_due_while_it_is_stopped() -> None:
-    bench = Bench()
+def test_nothing_is_begun_and_nothing_is_due_while_it_is_stopped(bench: Bench) -> None:
     bench.freeze()
     bench.policy.stop()
     bench.storage.then(None)
@@ -330,8 +331,7 @@ def test_nothing_is_begun_and_nothing_is_due_while_it_is_stopped() -> None:
     assert len(bench.storage.frozen) == 2
 
 
-def test_another_servers_state_begins_anew() -> None:
-    bench = Bench()
+def test_another_servers_state_begins_anew(bench: Bench) -> None:
     bench.freeze()
     bench.policy.stop()
     bench.storage.then(None)
@@ -420,8 +420,7 @@ def test_no_less_is_kept_at_most_than_always() -> None:
 # -- room ------------------------------------------------------------------------------------------
 
 
-def test_while_the_disk_is_low_what_was_deleted_becomes_room() -> None:
-    bench = Bench()
+def test_while_the_disk_is_low_what_was_deleted_becomes_room(bench: Bench) -> None:
     bench.apply(CONFIG.segment_bytes // 8)  # below the threshold
     bench.turn(10.0, low_bytes=None)
     assert bench.storage.jobs == []
@@ -445,9 +444,10 @@ def test_while_the_disk_is_low_what_was_deleted_becomes_room() -> None:
 
 
 @pytest.mark.parametrize("how", ["changed", "deleted", "session ended", "session goes on"])
-def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) -> None:
+def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(
+    bench: Bench, how: str
+) -> None:
     """Reproduces lists that were deleted and stayed on the disk, so that no write was taken."""
-    bench = Bench()
     changes, session = bench.log.mux._changes, next(iter(bench.log.mux.sessions))
     resource = mock.Mock(id=1, touched=0, tallies=None)
     bench.freeze()
@@ -464,8 +464,9 @@ def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) 
     assert bench.policy.is_due is (how in ("changed", "deleted"))
 
 
-def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep() -> None:
-    bench = Bench()
+def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep(
+    bench: Bench,
+) -> None:
     left = bench.freeze()
     bench.storage.then(None)
     bench.turn(11.0, low_bytes=20_000)  # nothing was applied since: it waits for its next try
@@ -504,9 +505,8 @@ def test_a_full_member_compacts_without_waiting_for_the_end_of_its_segment() -> 
     assert bench.storage.jobs == [Roll()]
 
 
-def test_events_that_were_read_since_become_room() -> None:
+def test_events_that_were_read_since_become_room(bench: Bench) -> None:
     """Reproduces a disk that stayed low after watchers had lagged."""
-    bench = Bench()
     kept = bench.log.mux.sessions.kept
     bench.apply(10)
     kept.size_bytes += 100_000
@@ -520,8 +520,7 @@ def test_events_that_were_read_since_become_room() -> None:
     assert bench.policy.is_due
 
 
-def test_a_disk_with_no_room_for_segments_is_spared_new_ones() -> None:
-    bench = Bench()
+def test_a_disk_with_no_room_for_segments_is_spared_new_ones(bench: Bench) -> None:
     bench.apply(10)
     bench.turn(10.0, low_bytes=2 * CONFIG.segment_bytes - 1)
     bench.turn(10.1, low_bytes=2 * CONFIG.segment_bytes - 1)
@@ -529,8 +528,7 @@ def test_a_disk_with_no_room_for_segments_is_spared_new_ones() -> None:
     assert bench.storage.jobs == []
 
 
-def test_what_the_disk_had_no_room_for_is_gone_on_with_at_the_same_index() -> None:
-    bench = Bench()
+def test_what_the_disk_had_no_room_for_is_gone_on_with_at_the_same_index(bench: Bench) -> None:
     frozen = bench.freeze()
     bench.storage.is_unclean = True
     for count in (2, 3, 4):
@@ -552,9 +550,8 @@ def test_what_the_disk_had_no_room_for_is_gone_on_with_at_the_same_index() -> No
     assert bench.storage.frozen[-1].index == frozen.index
 
 
-def test_what_has_died_meanwhile_is_frozen_before_more_is_rewritten() -> None:
+def test_what_has_died_meanwhile_is_frozen_before_more_is_rewritten(bench: Bench) -> None:
     """Or entries would be copied that are dead by now."""
-    bench = Bench()
     bench.freeze()
     bench.turn(11.0, low_bytes=20_000)
     bench.apply(10)
@@ -566,8 +563,7 @@ def test_what_has_died_meanwhile_is_frozen_before_more_is_rewritten() -> None:
     assert len(bench.storage.frozen) == 1
 
 
-def test_another_servers_snapshot_is_rewritten_at_its_own_index() -> None:
-    bench = Bench()
+def test_another_servers_snapshot_is_rewritten_at_its_own_index(bench: Bench) -> None:
     bench.freeze()
     bench.storage.then(1)
     bench.storage.is_unclean = True
@@ -578,8 +574,7 @@ def test_another_servers_snapshot_is_rewritten_at_its_own_index() -> None:
     assert [one.index for one in bench.storage.frozen] == [bench.index - 1, bench.index]
 
 
-def test_a_roll_for_which_there_is_no_room_is_tried_again_later() -> None:
-    bench = Bench()
+def test_a_roll_for_which_there_is_no_room_is_tried_again_later(bench: Bench) -> None:
     bench.apply(1)
     bench.policy.request(bench.index)
     bench.turn(10.0)
@@ -602,8 +597,7 @@ def test_extra_log_is_retained_until_the_receiver_of_a_snapshot_has_caught_up() 
     assert [most for _, most, _ in bench.storage.asked] == [500, 9000, 9000, 500, 500]
 
 
-def test_a_low_disk_compacts_a_received_snapshot_although_nothing_has_died() -> None:
-    bench = Bench()
+def test_a_low_disk_compacts_a_received_snapshot_although_nothing_has_died(bench: Bench) -> None:
     bench.freeze()
     bench.storage.then(1)
     bench.apply(10)
@@ -616,8 +610,7 @@ def test_a_low_disk_compacts_a_received_snapshot_although_nothing_has_died() -> 
     assert bench.policy.is_due
 
 
-def test_a_compaction_that_did_not_fit_leaves_the_space_to_the_next_offer() -> None:
-    bench = Bench()
+def test_a_compaction_that_did_not_fit_leaves_the_space_to_the_next_offer(bench: Bench) -> None:
     bench.freeze()
     bench.raft.last_index = bench.index
     bench.policy.reclaim(10.0)

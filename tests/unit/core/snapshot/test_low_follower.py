@@ -9,6 +9,7 @@ from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.snapshot.trace import SnapshotDelayed, SnapshotTaken
 from tests.support.core import members
+from tests.support.core.disks import leave_free
 
 pytestmark = pytest.mark.slow
 
@@ -56,11 +57,6 @@ def compact(world):
         one.replica.compacting.request(one.replica.multiplexer.index)
         one.replica.timer.request()
     world.run(2)
-
-
-def leave_free(member, free_bytes):
-    member.files.capacity_bytes = 1 << 30
-    member.files.capacity_bytes -= member.files.free_bytes() - free_bytes
 
 
 def append_without_commit(world, follower):

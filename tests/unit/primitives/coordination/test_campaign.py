@@ -3,7 +3,6 @@
 import anyio
 import pytest
 
-import folkmoot
 from folkmoot import ClosedError, ElectionTimeout, Fenced, LeaseLost, NotHeld, UsageError
 from tests.support.primitives.leases import lose_session, simulated
 
@@ -147,21 +146,19 @@ async def test_a_lease_keeps_the_term_for_the_next_client(sim, a, b):
     assert events == ["a starts", "a stops", "a lost", "b starts", "b stops", "b lost"]
 
 
-async def test_is_leader_reads_the_clock_before_the_event_loop_runs():
-    async with folkmoot.open("memory://") as cluster:
-        lease = await cluster.lease(60)
-        async with cluster.election("e").campaign(lease=lease) as campaign:
-            await campaign.wait_elected()
-            now, cluster.client._now = cluster.client._now, lambda: now() + 60
-            assert not campaign.is_leader
-            cluster.client._now = now
+async def test_is_leader_reads_the_clock_before_the_event_loop_runs(cluster):
+    lease = await cluster.lease(60)
+    async with cluster.election("e").campaign(lease=lease) as campaign:
+        await campaign.wait_elected()
+        now, cluster.client._now = cluster.client._now, lambda: now() + 60
+        assert not campaign.is_leader
+        cluster.client._now = now
 
 
-async def test_mistakes_are_reported_where_they_are_made():
-    async with folkmoot.open("memory://") as cluster:
-        election = cluster.election("e", str)
-        for wrong in ({"priority": "high"}, {"lease": "id"}, {"on_elected": lambda: None}):
-            with pytest.raises(UsageError):
-                election.campaign(**wrong)
-        with pytest.raises(UsageError, match="not started"):
-            assert election.campaign().is_leader
+async def test_mistakes_are_reported_where_they_are_made(cluster):
+    election = cluster.election("e", str)
+    for wrong in ({"priority": "high"}, {"lease": "id"}, {"on_elected": lambda: None}):
+        with pytest.raises(UsageError):
+            election.campaign(**wrong)
+    with pytest.raises(UsageError, match="not started"):
+        assert election.campaign().is_leader

@@ -5,7 +5,6 @@ from __future__ import annotations
 import anyio
 import pytest
 
-import folkmoot
 from folkmoot.core.errors import (
     ClosedError,
     ConfigError,
@@ -242,7 +241,6 @@ async def test_a_watch_tells_all_changes() -> None:
             assert await anext(changes) == Resync(8, changes.revision)
 
 
-async def test_one_with_bounds_is_deleted_at_once_though_it_wants_to_stay() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        await cluster.counter("seats", bounds=(0, 5)).add(1)
-        assert await cluster.delete("seats", timeout=5)
+async def test_one_with_bounds_is_deleted_at_once_though_it_wants_to_stay(cluster) -> None:
+    await cluster.counter("seats", bounds=(0, 5)).add(1)
+    assert await cluster.delete("seats", timeout=5)

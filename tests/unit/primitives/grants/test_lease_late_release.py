@@ -36,10 +36,9 @@ def test_a_late_put_back_leaves_the_next_job_of_the_same_request_alone():
     simulate(main, seed=1)
 
 
-async def test_the_end_of_a_lease_block_waits_until_its_keys_are_deleted():
-    async with folkmoot.open("memory://") as cluster:
-        values = cluster.map("m")
-        async with await cluster.lease(60) as lease:
-            await values.set("k", 1, lease=lease)
-        assert not cluster.stats().waiting + cluster.stats().in_flight
-        assert await values.get("k") is None
+async def test_the_end_of_a_lease_block_waits_until_its_keys_are_deleted(cluster):
+    values = cluster.map("m")
+    async with await cluster.lease(60) as lease:
+        await values.set("k", 1, lease=lease)
+    assert not cluster.stats().waiting + cluster.stats().in_flight
+    assert await values.get("k") is None

@@ -38,27 +38,24 @@ async def lose_and_stray(cluster: folkmoot.Cluster) -> None:
         await await_what_was_cancelled(None)
 
 
-async def test_under_a_lost_grant_it_is_the_loss_that_is_raised() -> None:
+async def test_under_a_lost_grant_it_is_the_loss_that_is_raised(cluster) -> None:
     """Reproduces workers that all ended, as one job had lost its item and let such an error out."""
-    async with folkmoot.open("memory://") as cluster:
-        with pytest.raises(folkmoot.LockLost):
-            async with cluster.lock("l").hold():
-                await lose_and_stray(cluster)
+    with pytest.raises(folkmoot.LockLost):
+        async with cluster.lock("l").hold():
+            await lose_and_stray(cluster)
 
 
-async def test_a_cancellation_from_outside_goes_on_under_a_lost_grant() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        with anyio.CancelScope() as outside:
-            async with cluster.lock("l").hold():
-                with anyio.CancelScope(shield=True):
-                    await cluster.lock("l").break_lock()
-                outside.cancel()
-                await anyio.sleep_forever()
-        assert outside.cancelled_caught
+async def test_a_cancellation_from_outside_goes_on_under_a_lost_grant(cluster) -> None:
+    with anyio.CancelScope() as outside:
+        async with cluster.lock("l").hold():
+            with anyio.CancelScope(shield=True):
+                await cluster.lock("l").break_lock()
+            outside.cancel()
+            await anyio.sleep_forever()
+    assert outside.cancelled_caught
 
 
-async def test_under_a_grant_that_is_held_it_passes() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        with pytest.raises(asyncio.CancelledError):
-            async with cluster.lock("l").hold():
-                await await_what_was_cancelled(None)
+async def test_under_a_grant_that_is_held_it_passes(cluster) -> None:
+    with pytest.raises(asyncio.CancelledError):
+        async with cluster.lock("l").hold():
+            await await_what_was_cancelled(None)

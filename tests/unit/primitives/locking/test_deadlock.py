@@ -42,20 +42,18 @@ async def nested(holds: list[Hold]) -> list[type[BaseException] | None]:
 
 
 @pytest.mark.parametrize("count", [2, 3, 5])
-async def test_one_of_a_circle_is_refused_and_all_others_go_on(count: int) -> None:
-    async with folkmoot.open("memory://") as cluster:
-        found = await nested([cluster.lock(f"{one}").hold for one in range(count)])
-        assert sorted(map(str, found)) == sorted([str(folkmoot.Deadlock), *["None"] * (count - 1)])
-        assert cluster.client.guarding == {}
+async def test_one_of_a_circle_is_refused_and_all_others_go_on(cluster, count: int) -> None:
+    found = await nested([cluster.lock(f"{one}").hold for one in range(count)])
+    assert sorted(map(str, found)) == sorted([str(folkmoot.Deadlock), *["None"] * (count - 1)])
+    assert cluster.client.guarding == {}
 
 
-async def test_what_else_can_be_held() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        room, pages = cluster.semaphore("room", permits=1), cluster.read_write_lock("pages")
-        plain: Hold = cluster.lock("plain").hold
-        for other in (room.hold, pages.write, lambda: cluster.locks("a", "b")):
-            found = await nested([other, plain])
-            assert found.count(folkmoot.Deadlock) == 1, other
+async def test_what_else_can_be_held(cluster) -> None:
+    room, pages = cluster.semaphore("room", permits=1), cluster.read_write_lock("pages")
+    plain: Hold = cluster.lock("plain").hold
+    for other in (room.hold, pages.write, lambda: cluster.locks("a", "b")):
+        found = await nested([other, plain])
+        assert found.count(folkmoot.Deadlock) == 1, other
 
 
 async def test_who_waits_for_one_of_several_locks_holds_the_others() -> None:
@@ -78,37 +76,35 @@ async def test_who_waits_for_one_of_several_locks_holds_the_others() -> None:
     assert found == ["both"]
 
 
-async def test_it_is_no_deadlock_where_somebody_else_may_give_it_back() -> None:
+async def test_it_is_no_deadlock_where_somebody_else_may_give_it_back(cluster) -> None:
     """A grant that no body guards may have been handed to another task."""
-    async with folkmoot.open("memory://") as cluster:
-        a, b = cluster.lock("a"), cluster.lock("b")
-        mine = await a.acquire()
+    a, b = cluster.lock("a"), cluster.lock("b")
+    mine = await a.acquire()
 
-        async def other() -> None:
-            async with b, a:
-                pass
+    async def other() -> None:
+        async with b, a:
+            pass
 
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(other)
-            while not (await a.describe()).waiting:
-                await anyio.lowlevel.checkpoint()
-            tasks.start_soon(mine.release)
-            async with b.hold(timeout=10):
-                pass
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(other)
+        while not (await a.describe()).waiting:
+            await anyio.lowlevel.checkpoint()
+        tasks.start_soon(mine.release)
+        async with b.hold(timeout=10):
+            pass
 
 
-async def test_a_wait_that_ends_is_forgotten() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        a, b = cluster.lock("a"), cluster.lock("b")
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(b.acquire)
-        async with a:
-            with pytest.raises(folkmoot.LockTimeout):
-                await b.acquire(timeout=0.01)
-            with anyio.move_on_after(0.01):
-                await b.acquire()
-        rows, _ = await cluster.client.directory.query(Directory.blocked_tasks)
-        assert rows == []
+async def test_a_wait_that_ends_is_forgotten(cluster) -> None:
+    a, b = cluster.lock("a"), cluster.lock("b")
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(b.acquire)
+    async with a:
+        with pytest.raises(folkmoot.LockTimeout):
+            await b.acquire(timeout=0.01)
+        with anyio.move_on_after(0.01):
+            await b.acquire()
+    rows, _ = await cluster.client.directory.query(Directory.blocked_tasks)
+    assert rows == []
 
 
 def test_threads() -> None:

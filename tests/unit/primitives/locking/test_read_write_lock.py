@@ -11,103 +11,98 @@ import folkmoot
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import LockLost, LockTimeout, UsageError
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
-from tests.support.primitives.rig import kept, rig
+from tests.support.primitives.rig import kept
 
 
 def lock(client: Client) -> ReadWriteLock:
     return ReadWriteLock(kept(client.resource("l", "read_write_lock")))
 
 
-async def test_many_read_or_one_writes() -> None:
-    async with rig() as cluster:
-        clients = [await cluster.client(name) for name in "abc"]
-        reading = writing = most = 0
+async def test_many_read_or_one_writes(rigged) -> None:
+    clients = [await rigged.client(name) for name in "abc"]
+    reading = writing = most = 0
 
-        async def work(number: int) -> None:
-            nonlocal reading, writing, most
-            mine = lock(clients[number % 3])
-            if number % 4 == 3:
-                async with mine.write():
-                    writing += 1
-                    assert (reading, writing) == (0, 1)
-                    await cluster.settle()
-                    writing -= 1
-            else:
-                async with mine.read():
-                    reading += 1
-                    assert not writing
-                    most = max(most, reading)
-                    await cluster.settle()
-                    reading -= 1
+    async def work(number: int) -> None:
+        nonlocal reading, writing, most
+        mine = lock(clients[number % 3])
+        if number % 4 == 3:
+            async with mine.write():
+                writing += 1
+                assert (reading, writing) == (0, 1)
+                await rigged.settle()
+                writing -= 1
+        else:
+            async with mine.read():
+                reading += 1
+                assert not writing
+                most = max(most, reading)
+                await rigged.settle()
+                reading -= 1
 
-        async with anyio.create_task_group() as tasks:
-            for number in range(12):
-                tasks.start_soon(work, number)
-        assert most >= 3
-
-
-async def test_a_writer_goes_on_as_a_reader() -> None:
-    async with rig() as cluster:
-        a, b = await cluster.client("a"), await cluster.client("b")
-        async with lock(a).write(label="rebuild") as held:
-            with pytest.raises(LockTimeout):
-                await lock(b).acquire_read(timeout=0)
-            assert (await lock(b).describe()).holders[0].label == "rebuild"
-            await lock(a).downgrade()
-            async with lock(b).read() as other:
-                assert other.token > held.token
-                held.check()
-            with pytest.raises(LockTimeout):
-                await lock(b).acquire_write(timeout=0)
+    async with anyio.create_task_group() as tasks:
+        for number in range(12):
+            tasks.start_soon(work, number)
+    assert most >= 3
 
 
-async def test_who_would_wait_for_itself_is_told() -> None:
-    async with rig() as cluster:
-        mine = lock(await cluster.client())
-        async with mine.read():
-            with pytest.raises(UsageError, match="would wait for itself"):
-                await mine.acquire_write()
+async def test_a_writer_goes_on_as_a_reader(rigged) -> None:
+    a, b = await rigged.client("a"), await rigged.client("b")
+    async with lock(a).write(label="rebuild") as held:
+        with pytest.raises(LockTimeout):
+            await lock(b).acquire_read(timeout=0)
+        assert (await lock(b).describe()).holders[0].label == "rebuild"
+        await lock(a).downgrade()
+        async with lock(b).read() as other:
+            assert other.token > held.token
+            held.check()
+        with pytest.raises(LockTimeout):
+            await lock(b).acquire_write(timeout=0)
 
 
-async def test_a_reader_that_stays_too_long_is_cancelled_and_a_writer_has_it_then() -> None:
-    async with rig() as cluster:
-        a, b = await cluster.client("a"), await cluster.client("b")
-        order = []
-
-        async def read() -> None:
-            with pytest.raises(LockLost) as info:
-                async with lock(a).read(ttl=60):
-                    order.append("reads")
-                    try:
-                        await anyio.sleep_forever()
-                    finally:
-                        order.append("has read")
-            assert info.value.cause == "ttl"
-
-        async def write() -> None:
-            async with lock(b).write():
-                order.append("writes")
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(read)
-            await cluster.settle()
-            tasks.start_soon(write)
-            await cluster.settle()
-            cluster.server.advance(30_000)
-            await cluster.settle()
-            assert order == ["reads"]
-            cluster.server.advance(30_001)
-        assert order == ["reads", "has read", "writes"]
+async def test_who_would_wait_for_itself_is_told(rigged) -> None:
+    mine = lock(await rigged.client())
+    async with mine.read():
+        with pytest.raises(UsageError, match="would wait for itself"):
+            await mine.acquire_write()
 
 
-async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for() -> None:
-    async with rig() as cluster:
-        mine = lock(await cluster.client())
-        first = await mine.acquire_read()
-        async with mine.read(timeout=0):
-            await first.release()
-            with pytest.raises(UsageError, match="would wait for itself"):
-                await mine.acquire_write()
+async def test_a_reader_that_stays_too_long_is_cancelled_and_a_writer_has_it_then(rigged) -> None:
+    a, b = await rigged.client("a"), await rigged.client("b")
+    order = []
+
+    async def read() -> None:
+        with pytest.raises(LockLost) as info:
+            async with lock(a).read(ttl=60):
+                order.append("reads")
+                try:
+                    await anyio.sleep_forever()
+                finally:
+                    order.append("has read")
+        assert info.value.cause == "ttl"
+
+    async def write() -> None:
+        async with lock(b).write():
+            order.append("writes")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(read)
+        await rigged.settle()
+        tasks.start_soon(write)
+        await rigged.settle()
+        rigged.server.advance(30_000)
+        await rigged.settle()
+        assert order == ["reads"]
+        rigged.server.advance(30_001)
+    assert order == ["reads", "has read", "writes"]
+
+
+async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for(rigged) -> None:
+    mine = lock(await rigged.client())
+    first = await mine.acquire_read()
+    async with mine.read(timeout=0):
+        await first.release()
+        with pytest.raises(UsageError, match="would wait for itself"):
+            await mine.acquire_write()
 
 
 @pytest.mark.slow

@@ -137,21 +137,20 @@ def test_an_ensured_expiry_applies_unless_the_key_has_one(before, ttl, value, le
     assert harness.query(2, "contains", "k") == (value == 1)
 
 
-async def test_a_transaction_knows_which_counters_have_an_expiry():
-    async with folkmoot.open("memory://") as cluster:
-        counts = cluster.counter_map("c")
+async def test_a_transaction_knows_which_counters_have_an_expiry(cluster):
+    counts = cluster.counter_map("c")
 
-        async def expire_and_create():
-            async with cluster.transaction() as t:
-                t.do(counts.add, "k", expires_at=1_600_000_000, ensure_expiry=True)
-                t.do(counts.create, "k", 9)
+    async def expire_and_create():
+        async with cluster.transaction() as t:
+            t.do(counts.add, "k", expires_at=1_600_000_000, ensure_expiry=True)
+            t.do(counts.create, "k", 9)
 
-        await counts.set("k", 1, ttl=600)
-        with pytest.raises(folkmoot.NotDone):
-            await expire_and_create()
-        assert await counts.get_and_set("k", 1) == 1
+    await counts.set("k", 1, ttl=600)
+    with pytest.raises(folkmoot.NotDone):
         await expire_and_create()
-        assert await counts.get("k") == 9
+    assert await counts.get_and_set("k", 1) == 1
+    await expire_and_create()
+    assert await counts.get("k") == 9
 
 
 def test_a_key_that_is_overdue_by_wall_time_is_absent():

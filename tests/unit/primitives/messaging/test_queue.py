@@ -222,13 +222,12 @@ def test_if_dead_spares_an_item_that_was_retried() -> None:
 
 
 @pytest.mark.parametrize("delay", [-0.5, timedelta(days=-1)])
-async def test_a_job_whose_time_has_passed_is_ready(delay):
-    async with folkmoot.open("memory://") as cluster:
-        jobs = cluster.queue("jobs")
-        await jobs.put(1, delay=delay)
-        async with jobs.take(timeout=0) as task:
-            await task.fail(delay=delay)
-        assert (await jobs.describe()).ready == 1
-        for invalid in (float("nan"), float("-inf"), "-1"):
-            with pytest.raises(folkmoot.UsageError, match="delay="):
-                await jobs.put(1, delay=invalid)
+async def test_a_job_whose_time_has_passed_is_ready(cluster, delay):
+    jobs = cluster.queue("jobs")
+    await jobs.put(1, delay=delay)
+    async with jobs.take(timeout=0) as task:
+        await task.fail(delay=delay)
+    assert (await jobs.describe()).ready == 1
+    for invalid in (float("nan"), float("-inf"), "-1"):
+        with pytest.raises(folkmoot.UsageError, match="delay="):
+            await jobs.put(1, delay=invalid)

@@ -109,8 +109,7 @@ def test_position_that_a_restore_discarded(tmp_path):
     anyio.run(test)
 
 
-async def test_remove_idle_for_an_existing_topic_has_a_remedy_besides_configure():
-    async with folkmoot.open("memory://") as cluster:
-        await cluster.topic("t", age=60).publish(1)
-        with pytest.warns(UserWarning, match="remove_idle.*use a new name"):
-            await cluster.topic("t", age=60, remove_idle=True).publish(2)
+async def test_remove_idle_for_an_existing_topic_has_a_remedy_besides_configure(cluster):
+    await cluster.topic("t", age=60).publish(1)
+    with pytest.warns(UserWarning, match="remove_idle.*use a new name"):
+        await cluster.topic("t", age=60, remove_idle=True).publish(2)

@@ -289,12 +289,11 @@ async def test_a_cancelled_run_acknowledges_its_job_and_starts_no_other(jobs):
     assert [(one.value, one.attempts) for one in await jobs.next(9)] == [(2, 0)]
 
 
-async def test_a_long_retry_delay_is_kept():
-    async with folkmoot.open("memory://") as cluster:
-        queue = cluster.queue("jobs", retry_delay=86400)
-        await queue.put(1)
-        await (await queue.obtain()).fail()
-        assert (await queue.delayed())[0].delay > 86000
+async def test_a_long_retry_delay_is_kept(cluster):
+    queue = cluster.queue("jobs", retry_delay=86400)
+    await queue.put(1)
+    await (await queue.obtain()).fail()
+    assert (await queue.delayed())[0].delay > 86000
 
 
 async def test_messages_name_the_job_or_the_mistake(jobs):

@@ -497,8 +497,7 @@ def test_data_names_no_class_and_brings_none_in() -> None:
         "assert 'cattrs' not in sys.modules;"
         "Values(int, bytes_max=lambda: 99); assert 'cattrs' in sys.modules"
     )
-    root = ROOT
-    subprocess.run([sys.executable, "-c", script], cwd=root, check=True)
+    subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True)
 
 
 @dataclasses.dataclass

@@ -41,8 +41,12 @@ class World:
         return bool(self.harness.machine._subscriptions)  # type: ignore[attr-defined]
 
 
-async def test_proxies_of_one_resource_share_a_feed_and_a_subscription() -> None:
-    world = World()
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+async def test_proxies_of_one_resource_share_a_feed_and_a_subscription(world: World) -> None:
     async with world.counter.watch() as one:
         async with world.again.watch() as two:
             index = world.do("add", 5)
@@ -57,8 +61,9 @@ async def test_proxies_of_one_resource_share_a_feed_and_a_subscription() -> None
     assert world.resource.issued == ["subscribe", "subscribe", "unsubscribe"]
 
 
-async def test_a_watch_gets_nothing_from_before_it_began_though_another_one_did() -> None:
-    world = World()
+async def test_a_watch_gets_nothing_from_before_it_began_though_another_one_did(
+    world: World,
+) -> None:
     async with world.counter.watch() as older:
         before = iter([1])
         world.resource.meanwhile = lambda: [world.do("add", n) for n in before][:0]
@@ -69,8 +74,7 @@ async def test_a_watch_gets_nothing_from_before_it_began_though_another_one_did(
         assert [(await anext(older)).revision for _ in range(2)] == [index - 2, index]
 
 
-async def test_an_overflow_cuts_that_watch_alone_and_keeps_its_subscription() -> None:
-    world = World()
+async def test_an_overflow_cuts_that_watch_alone_and_keeps_its_subscription(world: World) -> None:
     async with world.counter.watch(buffer=3) as slow, world.again.watch() as quick:
         indexes = [world.do("add", 1) for _ in range(4)]
         assert [(await anext(quick)).revision for _ in range(4)] == indexes
@@ -81,8 +85,7 @@ async def test_an_overflow_cuts_that_watch_alone_and_keeps_its_subscription() ->
         assert await anext(slow) == await anext(quick) == Counted(5, 4, last)
 
 
-async def test_up_to_its_bound_a_buffer_overflows_not() -> None:
-    world = World()
+async def test_up_to_its_bound_a_buffer_overflows_not(world: World) -> None:
     async with world.counter.watch(buffer=3) as changes:
         indexes = [world.do("add", 1) for _ in range(3)]
         assert [(await anext(changes)).revision for _ in range(3)] == indexes
@@ -106,8 +109,7 @@ async def test_large_changes_overflow_by_their_bytes(monkeypatch, buffer) -> Non
         assert isinstance(await anext(changes), Changed)
 
 
-async def test_a_reader_that_never_keeps_up_is_told_so_and_may_try_again() -> None:
-    world = World()
+async def test_a_reader_that_never_keeps_up_is_told_so_and_may_try_again(world: World) -> None:
     async with world.counter.watch() as changes:
         world.resource.cut()
         world.resource.meanwhile = world.resource.cut
@@ -117,8 +119,9 @@ async def test_a_reader_that_never_keeps_up_is_told_so_and_may_try_again() -> No
         assert await anext(changes) == Resync(0, changes.revision)
 
 
-async def test_a_session_that_is_lost_while_the_watch_begins_costs_no_more_than_a_resync() -> None:
-    world = World()
+async def test_a_session_that_is_lost_while_the_watch_begins_costs_no_more_than_a_resync(
+    world: World,
+) -> None:
     lost = iter([1, 2, 3])
 
     def lose() -> None:
@@ -133,8 +136,7 @@ async def test_a_session_that_is_lost_while_the_watch_begins_costs_no_more_than_
     assert not world.subscribed()
 
 
-async def test_a_session_that_is_lost_again_and_again_while_the_state_is_read() -> None:
-    world = World()
+async def test_a_session_that_is_lost_again_and_again_while_the_state_is_read(world: World) -> None:
     world.harness.command(9, "add", 7)
     lost = iter(range(5))
 
@@ -149,8 +151,9 @@ async def test_a_session_that_is_lost_again_and_again_while_the_state_is_read() 
         assert await anext(changes) == Counted(8, 7, world.harness.index)
 
 
-async def test_an_initial_state_that_was_not_read_in_time_is_replaced_by_a_newer_one() -> None:
-    world = World()
+async def test_an_initial_state_that_was_not_read_in_time_is_replaced_by_a_newer_one(
+    world: World,
+) -> None:
     async with world.counter.watch(initial=True) as changes:
         world.do("add", 1)
         world.resource.lose_session()
@@ -158,8 +161,7 @@ async def test_an_initial_state_that_was_not_read_in_time_is_replaced_by_a_newer
         assert await anext(changes) == Resync(2, changes.revision)
 
 
-async def test_what_came_before_the_end_is_read_before_it() -> None:
-    world = World()
+async def test_what_came_before_the_end_is_read_before_it(world: World) -> None:
     async with world.counter.watch() as changes:
         index = world.do("add", 1)
         world.resource.tell(index + 1, "deleted")
@@ -171,8 +173,7 @@ async def test_what_came_before_the_end_is_read_before_it() -> None:
     assert world.resource.issued == ["subscribe"], "the subscription ended with the resource"
 
 
-async def test_a_closed_client_ends_a_watch_that_waits() -> None:
-    world = World()
+async def test_a_closed_client_ends_a_watch_that_waits(world: World) -> None:
     async with world.counter.watch() as changes, anyio.create_task_group() as tasks:
 
         async def read() -> None:
@@ -184,8 +185,7 @@ async def test_a_closed_client_ends_a_watch_that_waits() -> None:
         world.resource.state(ConnectionState.CLOSED)
 
 
-async def test_a_suspended_session_ends_and_cuts_nothing() -> None:
-    world = World()
+async def test_a_suspended_session_ends_and_cuts_nothing(world: World) -> None:
     async with world.counter.watch() as changes:
         world.resource.state(ConnectionState.SUSPENDED)
         world.resource.state(ConnectionState.CONNECTED)
@@ -193,8 +193,7 @@ async def test_a_suspended_session_ends_and_cuts_nothing() -> None:
         assert await anext(changes) == Counted(1, 0, index)
 
 
-async def test_closing_ends_the_loop_of_another_task() -> None:
-    world = World()
+async def test_closing_ends_the_loop_of_another_task(world: World) -> None:
     seen = []
     async with anyio.create_task_group() as tasks:
         changes = world.counter.watch()
@@ -224,8 +223,7 @@ async def test_a_cancelled_read_loses_nothing() -> None:
         assert await anext(changes) == Counted(1, 0, index)
 
 
-async def test_a_cancelled_reading_of_the_state_begins_anew() -> None:
-    world = World()
+async def test_a_cancelled_reading_of_the_state_begins_anew(world: World) -> None:
     async with world.counter.watch() as changes:
         world.resource.cut()
         world.do("add", 3)
@@ -236,8 +234,7 @@ async def test_a_cancelled_reading_of_the_state_begins_anew() -> None:
         assert await anext(changes) == Resync(6, changes.revision)
 
 
-async def test_misuse_is_said_at_once() -> None:
-    world = World()
+async def test_misuse_is_said_at_once(world: World) -> None:
     watch = world.counter.watch()
     with pytest.raises(UsageError, match="is not entered: use `async with"):
         await anext(watch)
@@ -252,9 +249,7 @@ async def test_misuse_is_said_at_once() -> None:
             pass
 
 
-async def test_an_error_on_entering_leaves_nothing_behind() -> None:
-    world = World()
-
+async def test_an_error_on_entering_leaves_nothing_behind(world: World) -> None:
     async def refuse(*args: Any, **options: Any) -> Any:
         raise ResourceDeleted("gone")
 
@@ -265,16 +260,13 @@ async def test_an_error_on_entering_leaves_nothing_behind() -> None:
     assert world.resource.client.requests.all() == []
 
 
-async def test_events_of_other_kinds_are_not_for_watches() -> None:
-    world = World()
+async def test_events_of_other_kinds_are_not_for_watches(world: World) -> None:
     async with world.counter.watch() as changes:
         world.resource.tell(99, "done", [1, 2])
         assert not changes._buffer
 
 
-async def test_a_small_buffer_is_no_hindrance_to_reading_the_state() -> None:
-    world = World()
-
+async def test_a_small_buffer_is_no_hindrance_to_reading_the_state(world: World) -> None:
     def change() -> None:
         for _ in range(3):
             world.do("add", 1)

@@ -24,6 +24,7 @@ from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 from tests.support.core.scratch import Log, named
 from tests.support.replica.membership import of_three
+from tests.support.state.fault_votes import restart
 
 SUM = named("s", "sum")
 
@@ -129,12 +130,6 @@ def _founded_with_the_old(count: int) -> Members:
     return world
 
 
-def _start_with(world: Members, node_id: int, registry: Registry) -> None:
-    world[node_id].kill()
-    world.registries[node_id] = registry
-    world.start(node_id)
-
-
 def _is_taken(world: Members, node_id: int, operation: list[Any]) -> bool:
     replica = world[node_id].replica
     return not doubts([operation], replica.multiplexer, replica.member_types)
@@ -159,19 +154,19 @@ def test_what_is_new_is_taken_once_the_log_says_that_all_have_it(
     its client stopped the three others.
     """
     world = _founded_with_the_old(5)
-    _start_with(world, 1, new)
+    restart(world, 1, new)
     for node_id in (3, 4, 5):
         world[node_id].kill()
-    _start_with(world, 2, new)
+    restart(world, 2, new)
     world.run(1.0)
     assert not _is_taken(world, 2, operation)
     assert _is_taken(world, 2, [SUM, "add", [[1]]]), "what was there before goes on"
     for node_id in (3, 4, 5):
-        _start_with(world, node_id, new)
+        restart(world, node_id, new)
     world.run(5.0)
     for node_id in (1, 3, 4, 5):
         world[node_id].kill()
-    _start_with(world, 2, new)
+    restart(world, 2, new)
     assert _is_taken(world, 2, operation), "it has heard nobody, and its log says so"
 
 
@@ -190,7 +185,7 @@ def test_a_command_stays_in_force_until_no_member_has_it() -> None:
     ):
         for node_id in (1, 2, 3):
             assert world.leader.replica.raft.configuration.calls == before
-            _start_with(world, node_id, registry)
+            restart(world, node_id, registry)
             world.run(3.0)
         assert world.leader.replica.raft.configuration.calls == after
 
@@ -215,7 +210,7 @@ def test_a_machine_that_was_never_used_is_dropped_whatever_its_version() -> None
     world = _founded_with_the_old(3)
     for registry in Registry.of([Second]), Registry.of([]):
         for node_id in (1, 2, 3):
-            _start_with(world, node_id, registry)
+            restart(world, node_id, registry)
             world.run(3.0)
     assert world.leader.replica.raft.configuration.levels == {"": PROGRAM_LEVEL, "sum": 2}
     newcomer = world.join()
@@ -356,7 +351,7 @@ def test_a_new_setting_is_refused_also_for_a_resource_that_exists() -> None:
     world = _founded_with_the_old(3)
     world.open()
     world.do([SUM, "add", [[1]]])
-    _start_with(world, 1, Registry.of([Capped]))
+    restart(world, 1, Registry.of([Capped]))
     world.run(3.0)
     assert world[1].replica.multiplexer.directory.named("s") is not None
     assert not _is_taken(world, 1, [["s", "sum", 1, {"cap": 5}], "add", [[1]]])

@@ -17,8 +17,12 @@ from tests.support.replica.access import ANN, DENIED, SECRET, Caller, cluster
 MINE = named("mine", "map")
 
 
-def test_what_is_denied_stays_out_of_the_log_and_tells_nothing() -> None:
-    world = cluster()
+@pytest.fixture
+def world():
+    return cluster()
+
+
+def test_what_is_denied_stays_out_of_the_log_and_tells_nothing(world) -> None:
     ann = Caller(world, ANN)
     ann.open()
     errors = ann.do([named("x", "map"), "set", ["k", b"smuggled"]], [max(world.guarded), "no", []])
@@ -29,8 +33,7 @@ def test_what_is_denied_stays_out_of_the_log_and_tells_nothing() -> None:
     assert not any(b"smuggled" in data for data in world.members.disks()[1].values())
 
 
-def test_a_session_belongs_to_who_opened_it() -> None:
-    world = cluster()
+def test_a_session_belongs_to_who_opened_it(world) -> None:
     ann = Caller(world, ANN)
     session = ann.open()[0]
     assert Caller(world, "client/eve").open()[0] == DENIED
@@ -41,8 +44,7 @@ def test_a_session_belongs_to_who_opened_it() -> None:
 
 
 @pytest.mark.parametrize("end", ["revoked", "out of time"])
-def test_tokens(end: str) -> None:
-    world = cluster()
+def test_tokens(world, end: str) -> None:
     world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
     for wrong in ("c:wrong", None, b"c:right", hash_secret(b"c:right"), [1]):
         assert Caller(world, token=wrong).greeting[0] == DENIED
@@ -57,9 +59,8 @@ def test_tokens(end: str) -> None:
     assert Caller(world, token="c:right").greeting[0] == DENIED
 
 
-def test_a_session_is_not_taken_over_with_another_proof_of_the_same_name() -> None:
+def test_a_session_is_not_taken_over_with_another_proof_of_the_same_name(world) -> None:
     """It would outlive the revocation of the token that uses it."""
-    world = cluster()
     world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
     session = Caller(world, ANN).open()[0]
     assert Caller(world, token="c:right").open()[0] == DENIED
@@ -67,8 +68,7 @@ def test_a_session_is_not_taken_over_with_another_proof_of_the_same_name() -> No
     assert Caller(world, token="c:right").ask(*resume)[1] == "unknown"
 
 
-def test_a_raised_rate_holds_at_once() -> None:
-    world = cluster()
+def test_a_raised_rate_holds_at_once(world) -> None:
     world.members.do([0, "set_quota", [ANN, {"rate": 1}]])
     ann, read = Caller(world, ANN), [MINE, "size", []]
     assert ann.read(*[read] * 10) == []
@@ -78,9 +78,8 @@ def test_a_raised_rate_holds_at_once() -> None:
     assert ann.read(read) == []
 
 
-def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member() -> None:
+def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member(world) -> None:
     """The only voter would take its directory for an old copy, and stop."""
-    world = cluster()
     greeting = world.members[1].replica.peer_handshake
     greeting.check_certificate(NodeId(99), "node/3")
     world.members.do([0, "set_rules", ["node/3", "", list(ACTIONS), False]])
@@ -101,8 +100,7 @@ def test_but_a_member_with_old_rules_does_not_refuse_who_may_be_its_leader() -> 
 
 
 @pytest.mark.parametrize("identity", [ANN, "node/7", "client/root"])
-def test_every_question_of_operators(identity: str) -> None:
-    world = cluster()
+def test_every_question_of_operators(world, identity: str) -> None:
     caller, backups = Caller(world, identity), world.members[1].replica.snapshots.backups
     names = {*ADMIN_OPERATIONS, *backups.operations}
     allowed = {
@@ -115,8 +113,7 @@ def test_every_question_of_operators(identity: str) -> None:
         assert (status["resources"] > 0) is (identity == "client/root")
 
 
-def test_a_reader_of_metrics_gets_the_figures_of_queues_but_not_their_names() -> None:
-    world = cluster()
+def test_a_reader_of_metrics_gets_the_figures_of_queues_but_not_their_names(world) -> None:
     ann = Caller(world, ANN)
     assert ann.ask(FrameType.ADMIN, 1, "queues", [])[1] == DENIED
     world.members.do([0, "set_rules", [ANN, "folkmoot/metrics", ["read"], True]])
@@ -125,16 +122,14 @@ def test_a_reader_of_metrics_gets_the_figures_of_queues_but_not_their_names() ->
     assert ann.ask(FrameType.ADMIN, 1, "largest_queues", ["dead", 1])[1] == DENIED
 
 
-def test_a_client_does_not_hear_which_resources_differ() -> None:
-    world = cluster()
+def test_a_client_does_not_hear_which_resources_differ(world) -> None:
     replica = world.members[1].replica
     said = {"storage": {}, "differing": 1, "differing_resources": [{"name": "wages"}]}
     told = replica.access_control.censored(Caller(world, ANN).connection, said)
     assert (told["differing"], told["differing_resources"]) == (0, [])
 
 
-def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> None:
-    world = cluster()
+def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining(world) -> None:
     assert Caller(world, "node/7").open()[0] == DENIED
     assert Caller(world, "node/7").ask(FrameType.READ, 1, "lease", 0, 0, [])[0] == DENIED
     assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [""] * 9)[1] == DENIED
@@ -156,8 +151,7 @@ def test_a_server_that_has_just_started_does_not_go_by_its_old_rules(what: str) 
         assert ann.ask(FrameType.ADMIN, 1, "sessions", [])[1] == DENIED
 
 
-def test_a_rate_is_for_one_identity_and_lets_it_give_back() -> None:
-    world = cluster()
+def test_a_rate_is_for_one_identity_and_lets_it_give_back(world) -> None:
     world.members.do([0, "set_quota", [ANN, {"rate": 5}]])
     ann, write = Caller(world, ANN), [MINE, "set", ["k", b""]]
     ann.open()
@@ -183,16 +177,14 @@ def test_who_goes_on_sending_beyond_his_rate_is_disconnected(
     world.members.until(lambda: ann.is_closed, 2)
 
 
-def test_who_is_denied_everything_cannot_connect() -> None:
-    world = cluster()
+def test_who_is_denied_everything_cannot_connect(world) -> None:
     ann = Caller(world, ANN)
     world.members.do([0, "set_rules", [ANN, "", list(ACTIONS), False]])
     assert ann.is_closed
     assert Caller(world, ANN).greeting[0] == DENIED
 
 
-def test_a_token_ends_also_after_the_policy_has_changed() -> None:
-    world = cluster()
+def test_a_token_ends_also_after_the_policy_has_changed(world) -> None:
     world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
     ann = Caller(world, token="c:right")
     ann.open()
@@ -226,8 +218,7 @@ def test_a_stolen_secret_and_a_refused_token_are_in_the_trail() -> None:
     assert token.details["token"] == hash_secret(b"old")[:6].hex()
 
 
-def test_metrics_need_their_own_right_and_no_client_learns_a_path() -> None:
-    world = cluster()
+def test_metrics_need_their_own_right_and_no_client_learns_a_path(world) -> None:
     ann = Caller(world, ANN)
     assert ann.ask(FrameType.ADMIN, 1, "metrics", ["mine"])[1] == DENIED
     world.members.do([0, "set_rules", [ANN, "folkmoot/metrics", ["read"], True]])

@@ -47,6 +47,11 @@ def calls_of(machine: type[Machine]) -> dict[str, list[Any]]:
     return {name: found[name] for name in machine.commands}
 
 
+@pytest.fixture
+def world():
+    return World()
+
+
 def test_the_right_of_each_operation_is_written_down(rewrite: bool) -> None:
     """A new line is a decision: what does the operation change, and what does its answer tell?
     None may change once it is released, as entries are applied again.
@@ -247,8 +252,9 @@ def test_no_machine_can_tell_who_may_not_read() -> None:
     assert (ann.kinds(), bob.kinds()) == (["news"], [])
 
 
-def test_the_administrator_cannot_lock_himself_out_and_plain_text_has_no_rights() -> None:
-    world = World()
+def test_the_administrator_cannot_lock_himself_out_and_plain_text_has_no_rights(
+    world: World,
+) -> None:
     assert (
         code(world.root.do(0, "set_rules", "client/*", "", ["read"], False)) == "condition_failed"
     )
@@ -262,8 +268,7 @@ def test_an_offer_is_for_the_same_identity() -> None:
     assert code(world.as_().do(0, "take_over", world.root.id, b"s", 1000)) == DENIED
 
 
-def test_quota_of_sessions_by_the_narrowest_pattern() -> None:
-    world = World()
+def test_quota_of_sessions_by_the_narrowest_pattern(world: World) -> None:
     world.quota(sessions=1)
     world.quota("client/*", sessions=2)
     first, *_ = world.as_(), world.as_("client/bob"), world.as_("client/bob")
@@ -274,8 +279,7 @@ def test_quota_of_sessions_by_the_narrowest_pattern() -> None:
     world.as_()
 
 
-def test_a_session_that_ended_early_counts_while_it_keeps_its_room() -> None:
-    world = World()
+def test_a_session_that_ended_early_counts_while_it_keeps_its_room(world: World) -> None:
     world.quota(sessions=2, watches=1)
     first, it = world.as_(), named("m", "map")
     first.do(it, "subscribe", "key", "a")
@@ -290,8 +294,7 @@ def test_a_session_that_ended_early_counts_while_it_keeps_its_room() -> None:
     assert code(world.as_().do(it, "subscribe", "key", "a")) != OVER
 
 
-def test_waits_for_a_counter_count_as_watches() -> None:
-    world = World()
+def test_waits_for_a_counter_count_as_watches(world: World) -> None:
     world.quota(watches=1)
     ann, it = world.as_(), named("c", "counter")
     assert code(ann.do(it, "wait_for", 1, 5, None)) != OVER
@@ -316,8 +319,7 @@ def test_quota_of_resources() -> None:
     assert code(ann.do(named("c", "map"), "clear")) != OVER
 
 
-def test_quota_of_watches_over_all_sessions() -> None:
-    world = World()
+def test_quota_of_watches_over_all_sessions(world: World) -> None:
     world.quota(watches=2)
     one, other, it = world.as_(), world.as_(), named("m", "map")
     one.do(it, "subscribe", "key", "a")
@@ -332,8 +334,7 @@ def test_quota_of_watches_over_all_sessions() -> None:
     assert code(other.do(it, "subscribe", "key", "b")) != OVER
 
 
-def test_quota_of_bytes_also_in_what_others_have_made() -> None:
-    world = World()
+def test_quota_of_bytes_also_in_what_others_have_made(world: World) -> None:
     world.quota(bytes=3000)
     ann, shared = world.as_(), world.root.open("shared", "map")
     world.restart()
@@ -346,8 +347,7 @@ def test_quota_of_bytes_also_in_what_others_have_made() -> None:
     assert code(ann.do(named("q", "queue"), "put", b"")) != OVER
 
 
-def test_a_known_fault_under_rules_and_quotas_comes_to_the_same() -> None:
-    world = World()
+def test_a_known_fault_under_rules_and_quotas_comes_to_the_same(world: World) -> None:
     world.quota(bytes=3000)
     world.as_().do(world.root.open("s", "stock"), "change", 1, "fails when it is done")
     assert world.replay(Registry.of([Mended])).digest() == world.mux.digest()
@@ -378,8 +378,7 @@ def test_a_denial_takes_along_what_the_docs_say(denied: str, left: str) -> None:
     assert world.mux.sessions.policy.rights_of(ANN).on("it") == set(left.split())
 
 
-def test_a_token_is_revoked_by_its_id_and_the_other_outlasts_a_snapshot() -> None:
-    world = World()
+def test_a_token_is_revoked_by_its_id_and_the_other_outlasts_a_snapshot(world: World) -> None:
     gone, kept = (world.root.do(0, "add_token", ANN, one * 32, 1000) for one in (b"a", b"b"))
     assert world.root.do(0, "revoke_tokens", gone) == [gone]
     world.agree()
@@ -407,8 +406,7 @@ def test_the_sessions_of_a_revoked_token_end_and_it_opens_none() -> None:
     world.agree()
 
 
-def test_another_token_with_its_secret_does_not_keep_a_session_alive() -> None:
-    world = World()
+def test_another_token_with_its_secret_does_not_keep_a_session_alive(world: World) -> None:
     session_id = world.batch(encode_open(b"secret", 1000, "", "", ANN)).opened[0].session_id
     session = world.mux.sessions.holder(session_id)
     seen_at = session.last_seen
@@ -421,8 +419,7 @@ def test_another_token_with_its_secret_does_not_keep_a_session_alive() -> None:
     ("level", "who", "token", "owner"),
     [(7, ANN, b"b", b"b"), (6, ANN, b"b", b"a"), (7, ANN, b"c", b"a"), (7, "client/x", b"b", b"a")],
 )
-def test_session_passes_only_to_a_valid_token_of_its_identity(level, who, token, owner):
-    world = World()
+def test_session_passes_only_to_a_valid_token_of_its_identity(world, level, who, token, owner):
     world.mux.levels = {"": level}
     world.root.do(0, "add_token", ANN, b"a" * 32, 1000)
     world.root.do(0, "add_token", who, b"b" * 32, 1000)
@@ -436,16 +433,14 @@ def test_a_token_is_for_one_client(who: str) -> None:
     assert code(World().root.do(0, "add_token", who, bytes(32), 1000)) == "bad_command"
 
 
-def test_quotas_hold_while_the_rules_are_off() -> None:
-    world = World()
+def test_quotas_hold_while_the_rules_are_off(world: World) -> None:
     world.quota(bytes=1000)
     assert world.root.do(0, "enforce_rules", False) is None
     ann, it = world.as_(), named("m", "map")
     assert [code(ann.do(it, "set", key, b"x" * 1000)) == OVER for key in "ab"] == [False, True]
 
 
-def test_bytes_that_are_given_back_can_be_used_in_the_same_frame() -> None:
-    world = World()
+def test_bytes_that_are_given_back_can_be_used_in_the_same_frame(world: World) -> None:
     world.quota(bytes=3000)
     ann = world.as_()
     old, new = ann.open("old", "map"), ann.open("new", "map")
