@@ -64,6 +64,7 @@ def check_server(options: Options, config: NodeConfig, machines: Sequence[type[M
     if warning := _machine_warning(config, registry):
         options.notice(f"warning: {warning}")
         verdict["warnings"] = [warning]
+        text += "; read the warning about custom machines before you start the server"
     options.out.show(verdict, text)
 
 

@@ -490,7 +490,9 @@ async def test_the_check_of_a_server_warns_of_an_omitted_machine(site):
     )
     for _ in "in the log", "in the snapshot":
         before = stored()
-        assert "missing here for example.hall 'main'" in await run(line)
+        printed = await run(line)
+        assert "missing here for example.hall 'main'" in printed
+        assert "is valid; read the warning" in printed
         assert "warning" not in await run(f"{line} --machine hall:Hall")
         assert stored() == before
         async with site.open():
