@@ -35,6 +35,7 @@ HEADLINES = {
     "Three servers": {
         "C64w": "Writes from 64 connections",
         "W2": "Writes from 64 tasks of one client",
+        "C64l": "A lock for each of 64 connections",
         "C64c": "One lock, contended by 64 connections",
         "example-tls": "Lock, write and release, over TLS",
     },

@@ -64,7 +64,7 @@ def published_ratios(text):
 @pytest.mark.parametrize(
     ("page", "count"),
     [
-        ("README.md", 10),
+        ("README.md", 11),
         ("docs/comparison.md", 37),
         ("docs/web-backends.md", 10),
         ("docs/internals/results.md", 2),
