@@ -306,6 +306,8 @@ def test_a_client_ends_when_most_of_the_given_addresses_deny_it(
     for address in denying:
         addresses.refused(Peer(1, address), PermissionDenied("unknown token"))
     assert isinstance(addresses.fatal_error(), PermissionDenied) == ends
+    assert isinstance(addresses.take_denial(), PermissionDenied) == ends
+    assert addresses.fatal_error() is None
 
 
 def test_denials_count_anew_once_the_client_was_served() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.errors import OtherCluster
+from folkmoot.core.errors import OtherCluster, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.core.session.queries import AdminRequest
@@ -341,3 +341,11 @@ def test_outdated_addresses(given, members, failed, outdated):
     for one in parent, fork:
         assert (one.id, one.outdated) == (CLUSTER, list(outdated))
         assert one.deciding == set(members if outdated else given)
+
+
+def test_the_expected_name_can_be_waived() -> None:
+    cluster = OwnCluster(["a"], "production")
+    with pytest.raises(RemoteProtocolError, match="production"):
+        cluster.check_name("a", "test", is_check=False)
+    cluster.accept_any_name()
+    cluster.check_name("a", "test", is_check=False)

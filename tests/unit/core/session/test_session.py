@@ -467,6 +467,24 @@ def test_events_and_answers_of_an_ended_session_are_passed_over() -> None:
     assert client.disconnects == []
 
 
+def test_a_client_without_a_session_ignores_the_end_of_session_zero() -> None:
+    client = Driver()
+    client.accept()
+    client.sent.clear()
+    client.receive(FrameType.SESSION_ENDED, 0, "unknown", 50)
+    assert (client.sent, client.state_names) == ([], [])
+
+
+def test_a_command_that_failed_while_waiting_for_a_session_is_never_sent() -> None:
+    client, error = Driver(), ClosedError("no server can start")
+    command = client.issue(client.target())
+    client.core.fail_waiting(error)
+    assert (command.error, client.core.pipeline.outbox) == (error, {})
+    client.accept()
+    client.session()
+    assert COMMANDS not in [kind for kind, _ in client.sent]
+
+
 def test_the_end_of_another_session_is_passed_over() -> None:
     client = Driver().ready()
     client.receive(FrameType.SESSION_ENDED, 6, "expired", 50)
