@@ -62,6 +62,7 @@ from folkmoot.primitives.grants.guarded_grant import (
     Guarded,
     call_with,
     check_function,
+    is_caused_by_loss,
 )
 from folkmoot.primitives.grants.lease import Lease, lease_request, wait_until_renewed
 from folkmoot.primitives.grants.lease_claim import obtain_claim
@@ -518,7 +519,7 @@ class Election(Proxy, Watchable, Generic[V]):
                     return await call_with(function, term)
             except FolkmootError as error:
                 if term is not None:
-                    if not (term.is_over_by(error) and _is_caused_by_loss(error.__cause__)):
+                    if not (term.is_over_by(error) and is_caused_by_loss(error.__cause__)):
                         raise
                     if lease is not None and getattr(error, "cause", "") == EXPIRED:
                         await wait_until_renewed(self._client, lease)
@@ -779,16 +780,6 @@ class Election(Proxy, Watchable, Generic[V]):
         timeout: Duration | None,
     ) -> bool:
         return await self._resource.command(operation, _number(candidate), timeout=timeout)
-
-
-def _is_caused_by_loss(error: BaseException | None) -> bool:
-    """Return whether the loss of leadership explains the error of a cancelled function.
-
-    That is assumed if there is no error, or only FolkmootErrors other than UsageError.
-    """
-    if isinstance(error, BaseExceptionGroup):
-        return all(_is_caused_by_loss(part) for part in error.exceptions)
-    return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))
 
 
 def _number(candidate: Any) -> int:

@@ -28,6 +28,7 @@ from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead, left_elsewhere
 from folkmoot.core.errors import (
+    FolkmootError,
     GrantLost,
     NotHeld,
     UsageError,
@@ -312,6 +313,16 @@ class WrongFunction(UsageError):
     """The function passed to `run()` or `worker()` is not async, so retrying it cannot help."""
 
     __module__ = "folkmoot.primitives.base.guarded_grant"  # so that 0.5.0 loads its pickles
+
+
+def is_caused_by_loss(error: BaseException | None) -> bool:
+    """Return whether the loss of a grant explains the error of a cancelled function.
+
+    That is assumed if there is no error, or only FolkmootErrors other than UsageError.
+    """
+    if isinstance(error, BaseExceptionGroup):
+        return all(is_caused_by_loss(part) for part in error.exceptions)
+    return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))
 
 
 async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:

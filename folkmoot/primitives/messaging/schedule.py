@@ -49,6 +49,7 @@ from folkmoot.primitives.grants.guarded_grant import (
     call_with,
     check_function,
     claim_of,
+    is_caused_by_loss,
 )
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.task import is_wrong_function
@@ -313,7 +314,7 @@ class Schedule(Held):
                 self._client.warn(f"{job} has fired, but did not start: {error}")
             elif firing.is_over_by(error):
                 self._client.warn(f"{job} was cut off, and is not run again: {error}")
-                if error.__cause__ is not None and not isinstance(error.__cause__, TaskLost):
+                if error.__cause__ is not None and not is_caused_by_loss(error.__cause__):
                     self._client.log_error(job, error.__cause__)
             elif is_fatal(error):
                 raise

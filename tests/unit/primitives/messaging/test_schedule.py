@@ -345,3 +345,23 @@ def test_a_worker_outlasts_its_jobs_errors_and_a_pause_but_not_its_schedule(capl
 
     assert with_schedule(test, 1) == ([60, 180], [60, 180])
     assert "due at 60 has failed: SystemExit(3)" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("error", "is_logged"),
+    [(folkmoot.SessionExpired, False), (folkmoot.OutcomeUnknown, False), (KeyError, True)],
+)
+def test_a_job_that_is_cut_off_logs_only_an_unrelated_error(error, is_logged, caplog):
+    async def job(firing):
+        try:
+            await anyio.sleep_forever()
+        finally:
+            raise error("in the job")
+
+    async def main(simulation):
+        async with folkmoot.open() as cluster, cluster.schedule("s", every=2).worker(job, ttl=0.5):
+            await anyio.sleep(3)
+
+    simulate(main)
+    assert "was cut off" in caplog.text
+    assert ("has failed" in caplog.text) == is_logged
