@@ -10,6 +10,7 @@ import attrs
 
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
 from folkmoot.core.protocol.snapshot_files import ArchiveFile, SnapshotFileEntry
+from folkmoot.core.server import housekeeper
 from folkmoot.core.storage import log_store
 from folkmoot.core.storage.log import segmented_log
 from folkmoot.core.storage.log.segment import Segment
@@ -106,15 +107,18 @@ def dead_items_of_living_entries_not_counted(self: ItemsFile, position: int) -> 
     return self.sizes[position]
 
 
+# A server's housekeeper merges the frozen states itself, and passes only the result to the store.
+@plants(housekeeper, "merged", part_of="records_of_a_frozen_state_forgotten")
 @plants(log_store, "merged", test="test_random_lifetimes")
-def records_of_a_frozen_state_forgotten(frozen: Sequence[Frozen]) -> Frozen:
-    return attrs.evolve(frozen[-1], ledger=merged(frozen).ledger)
+def records_of_a_frozen_state_forgotten(frozen: Sequence[Frozen], installed: int = 0) -> Frozen:
+    return attrs.evolve(merged(frozen, installed), records=frozen[-1].records)
 
 
+@plants(housekeeper, "merged", part_of="ledger_of_a_frozen_state_forgotten")
 @plants(log_store, "merged", test="test_random_lifetimes")
-def ledger_of_a_frozen_state_forgotten(frozen: Sequence[Frozen]) -> Frozen:
-    ledger = frozen[-1].ledger if len(frozen) == 1 else Ledger()
-    return attrs.evolve(merged(frozen), ledger=ledger)
+def ledger_of_a_frozen_state_forgotten(frozen: Sequence[Frozen], installed: int = 0) -> Frozen:
+    whole = merged(frozen, installed)
+    return whole if whole is frozen[-1] else attrs.evolve(whole, ledger=Ledger())
 
 
 _all_records = snapshot_output._all_records
