@@ -28,11 +28,11 @@ def test_every_requirement_is_pinned_to_a_plain_version():
     for line in CONSTRAINTS.read_text("utf-8").splitlines():
         pin = re.fullmatch(r"([\w-]+)==([\w.]+)( ; [^/]+)?", line)
         assert pin, line
-        pins[pin[1]] = pin[2]
+        pins.setdefault(pin[1], []).append(pin[2])  # the pin may depend on the Python version
     for lines in PYPROJECT["project"]["dependencies"], *EXTRAS.values():
         for wanted in map(Requirement, lines):
-            version = pins.get(canonicalize_name(wanted.name), "0")
-            assert version in wanted.specifier, f"{wanted} is not pinned: run `make constraints`"
+            matching = wanted.specifier.filter(pins.get(canonicalize_name(wanted.name), []))
+            assert any(matching), f"{wanted} is not pinned: run `make constraints`"
 
 
 def test_the_dev_extra_includes_the_test_group():
