@@ -17,6 +17,7 @@ PLANTED = {
     "transport": ("folkmoot/transport/tcp.py", "folkmoot.core.util.parsing"),
     "replica": ("folkmoot/core/replica/serving/output.py", "folkmoot.core.replica.admin.status"),
     "primitives": ("folkmoot/primitives/base/proxy.py", "folkmoot.primitives.locking.lock"),
+    "sync": ("folkmoot/sync/runtime/call.py", "folkmoot.sync.mutex"),
     "cli": ("folkmoot/cli/common/output.py", "folkmoot.cli.local.up"),
     "gateway": ("folkmoot/gateway/leases.py", "folkmoot.primitives.grants.claim"),
     "clients": ("folkmoot/primitives/maps/map.py", "folkmoot.core.raft.log"),
