@@ -17,29 +17,18 @@ from pathlib import Path
 
 import pytest
 
-import folkmoot
+from tests.releases.released import LATEST, RELEASES
 
 HERE = Path(__file__).parent
 RECORDED = HERE.parent / "data/releases"
 ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("*.tar.xz"))
-PREVIOUS_RELEASE = max(
-    (one for one in ARCHIVES if "." in one and one != folkmoot.__version__),
-    key=lambda one: [*map(int, one.split("."))],
-)
-
-
-def recorded_as(commit):
-    """Return the name under which a release's fixtures are stored."""
-    return {"77bfce76": "0.6.0", "af726ab3": "0.7.0"}.get(commit, commit)
+PREVIOUS_RELEASE = RELEASES[LATEST].fixtures
 
 
 def older_ones_rotate(releases):
     """Return parameters that test the previous release in every run, and the others in turn."""
     return [
-        pytest.param(
-            one, marks=() if recorded_as(one) == PREVIOUS_RELEASE else pytest.mark.rotating
-        )
-        for one in releases
+        pytest.param(one, marks=() if one == LATEST else pytest.mark.rotating) for one in releases
     ]
 
 

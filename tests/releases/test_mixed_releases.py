@@ -13,7 +13,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 import folkmoot
 from folkmoot.cli.local.processes import local_cluster
 from tests.releases import old_data
-from tests.releases.archives import extract, older_ones_rotate, recorded_as
+from tests.releases.archives import extract, older_ones_rotate
 from tests.releases.old_processes import (
     anyio_backend,
     old_client,
@@ -22,12 +22,12 @@ from tests.releases.old_processes import (
     transfer,
     wait_caught_up,
 )
+from tests.releases.released import RELEASES
 
 __all__ = ["anyio_backend", "old_environment"]  # fixtures
 
 pytestmark = [pytest.mark.anyio, pytest.mark.timeout(180)]
 
-RELEASES = ["b5d269ed", "581bcc88", "77bfce76", "af726ab3"]
 BEFORE_0_4 = {"b5d269ed"}
 
 
@@ -53,7 +53,7 @@ async def test_old_client_uses_every_primitive(release, old_environment, tmp_pat
         async with folkmoot.open(servers.url) as cluster:
             data = await old_data.read(cluster, "client")
             assert found == data | await old_data.read_since_0_2(cluster, "client")
-    recorded = extract(recorded_as(release), tmp_path)["one"]
+    recorded = extract(RELEASES[release].fixtures, tmp_path)["one"]
     with_old_server = recorded["data"]["log"] | recorded["data since 0.2"]["log"]
     for name in found.keys() - {"map", "messages", "cursors", "own", "queue", "dead", "ids"}:
         assert found[name] == with_old_server[name]  # the others contain log indexes or names

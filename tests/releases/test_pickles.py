@@ -14,16 +14,15 @@ import folkmoot
 from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
 from tests.releases import pickles
-from tests.releases.archives import RECORDED, older_ones_rotate, recorded_as
+from tests.releases.archives import RECORDED, older_ones_rotate
 from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
+from tests.releases.released import RELEASES, ROLLBACK_TARGETS
 
-PREVIOUS = ["8f0109d0", "77bfce76", "af726ab3"]
-"""The releases that a deploy can return to, and that must load today's pickles."""
 SAMPLES = sorted(path.name for path in RECORDED.glob("*.pickles.xz"))
 SETTINGS = [kind for name, kind in vars(config).items() if name.endswith("Config")]
 
 
-@pytest.fixture(scope="module", params=PREVIOUS)
+@pytest.fixture(scope="module", params=ROLLBACK_TARGETS)
 def release(request):
     return request.param
 
@@ -44,14 +43,14 @@ def test_pickles_of_every_release_work(name, tmp_path):
     check_usable(RECORDED / name, tmp_path)
 
 
-@pytest.mark.parametrize("release", older_ones_rotate(PREVIOUS), indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
 def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):  # noqa: F811
     pickles.write(tmp_path / "pickles", pickles.samples())
     check_usable(tmp_path / "pickles", tmp_path, old_environment)
 
 
 def test_pickles_name_only_what_the_previous_release_can_import(release):
-    previous = pickles.read(RECORDED / f"{recorded_as(release)}.pickles.xz")
+    previous = pickles.read(RECORDED / f"{RELEASES[release].fixtures}.pickles.xz")
     known = set().union(*map(imported_names, previous.values()))
     for name, data in pickles.samples().items():
         assert imported_names(data) <= known, (

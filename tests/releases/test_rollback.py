@@ -1,4 +1,4 @@
-"""Stores of 0.5.0 to 0.7.0 are upgraded and rolled back under load, until the upgrade ends."""
+"""Stores of 0.5.0 and later are upgraded and rolled back under load, until the upgrade ends."""
 
 import json
 import os
@@ -34,13 +34,13 @@ from tests.releases.old_processes import (
     wait_caught_up,
 )
 from tests.releases.old_store import announce_level
+from tests.releases.released import RELEASES, ROLLBACK_TARGETS
 
 pytestmark = [pytest.mark.anyio, pytest.mark.timeout(300)]
 
 MACHINE = "old_data:Tally"
 LOCKED_OUT = f"feature level {PROGRAM_LEVEL} is in force"
-LEVELS = {"8f0109d0": 4, "77bfce76": 5, "af726ab3": 6}
-each_release = pytest.mark.parametrize("release", LEVELS, indirect=True)
+each_release = pytest.mark.parametrize("release", ROLLBACK_TARGETS, indirect=True)
 
 
 class Release:
@@ -123,17 +123,16 @@ def test_nothing_beyond_the_old_release_comes_in_force_by_itself(release, old):
     output = subprocess.check_output([sys.executable, "-Pc", program], env=old.environment)
     levels, calls = json.loads(output)
     directory = Multiplexer(Registry.of(BUILTIN_MACHINES), folkmoot.LimitsConfig()).directory
-    own = directory.level_rules.calls_at(LEVELS[release], calls_of(directory.calls()))
-    assert directory.types.levels_at(LEVELS[release]) == levels
+    own = directory.level_rules.calls_at(RELEASES[release].level, calls_of(directory.calls()))
+    assert directory.types.levels_at(RELEASES[release].level) == levels
     assert higher(levels, directory.types.automatic_levels) == levels
     changed = [name for name in own if [*own[name]] != calls.get(name)]
     assert not changed, "leave released commands unchanged, and mark new ones with needs_level"
 
 
-# In CI, this test returns to the newest release, and `test_three_servers` to the oldest.
-@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
 async def test_shared_directory(release, old, new, tmp_path):
-    version = oldest_release(LEVELS[release])
+    version = oldest_release(RELEASES[release].level)
     url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
     async with old.deployed(url, "before"), old.load(url) as advance:
         async with new.deployed(url, "snapshot"):
@@ -235,24 +234,24 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert "every worker" in refusal
     assert "--yes" in refusal
     assert await old.run(f"{url} get m key") == "1\n"
-    assert "needs 0.8.0 or later" in await new.run(f"{url} upgrade finish --yes")
+    assert "needs 0.9.0 or later" in await new.run(f"{url} upgrade finish --yes")
     assert json.loads(await new.run(f"{url} upgrade finish --json"))["level"] == PROGRAM_LEVEL
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
-@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
 async def test_an_old_leader_cannot_finish(release, old, new):
     with local_cluster(nodes=1, port=0) as servers:
         with mock.patch.dict(os.environ, old.environment):
             servers.start()
         await servers.wait_ready(60)
         refusal = await new.run(f"--url {servers.url} upgrade finish --yes", fails=True)
-        assert f"member 1 runs {oldest_release(LEVELS[release])}: upgrade it" in refusal
+        assert f"member 1 runs {oldest_release(RELEASES[release].level)}: upgrade it" in refusal
 
 
-@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
 async def test_three_servers(release, old, new):
-    version = oldest_release(LEVELS[release])
+    version = oldest_release(RELEASES[release].level)
     with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:
         with mock.patch.dict(os.environ, old.environment):
             servers.start()

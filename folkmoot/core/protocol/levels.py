@@ -34,7 +34,7 @@ from typing import Any
 from folkmoot.core.errors import ConfigError
 
 PROGRAM = ""
-PROGRAM_LEVEL = 7
+PROGRAM_LEVEL = 8
 """The highest feature level that this release supports."""
 RAISING = "this call raises the feature level"
 """Begins the text with which a server defers a command that activates a level. Clients log it."""

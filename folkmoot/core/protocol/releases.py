@@ -62,6 +62,7 @@ RELEASES = {
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
+    8: Release("0.9.0", machines=(("queue", 3), ("semaphore", 2), ("topic", 2))),
 }
 
 

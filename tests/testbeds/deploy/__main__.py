@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from tests import ROOT
+from tests.releases.released import LATEST
 from tests.testbeds.deploy import chart_procedures, compose, mistakes, shared_directory, systemd
 from tests.testbeds.deploy.compose import Compose
 from tests.testbeds.deploy.deployment import (
-    RELEASE,
     SHARED,
     TESTBED,
     Deployment,
@@ -55,7 +55,7 @@ class Control(Deployment):
     def boot(self):
         self.testbed("prepare", ROOT)
         self.testbed("up", "control", ROOT)
-        archive = ["git", "archive", "--prefix=release/", "-o", SHARED / "release.tgz", RELEASE]
+        archive = ["git", "archive", "--prefix=release/", "-o", SHARED / "release.tgz", LATEST]
         subprocess.run(archive, cwd=ROOT, check=True)
         script = f"""{systemd.INSTALL_PACKAGE}
             ln -s /opt/folkmoot/bin/folkmoot /usr/local/bin
@@ -139,8 +139,8 @@ def main():
     names = [name for name in TESTS if any(part in name for part in options.parts)]
     if run_testbed("check").returncode:
         return 2
-    if subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=ROOT).returncode:
-        parser.exit(2, f"This clone lacks commit {RELEASE}: run `git fetch --unshallow`.\n")
+    if subprocess.run(["git", "cat-file", "-e", LATEST], cwd=ROOT).returncode:
+        parser.exit(2, f"This clone lacks commit {LATEST}: run `git fetch --unshallow`.\n")
     if TESTBED.exists() and any(TESTBED.iterdir()) and not (TESTBED / "testbed.lock").exists():
         parser.exit(2, f"{TESTBED} holds other files: set TESTBED to an empty directory.\n")
     (TESTBED / "logs").mkdir(parents=True, exist_ok=True)

@@ -15,11 +15,9 @@ from tests.support.polling import wait_until
 TESTBED = Path(os.environ.get("TESTBED") or ROOT / "build/testbed").resolve()
 SCRIPT = Path(__file__).with_name("testbed.sh")
 SHARED = TESTBED / "shared"
-"""The directory /shared of every host."""
+"""The directory /shared of every host. /shared/release holds the files of the latest release."""
 SOURCE = "/root/folkmoot"
 HOLDER = f"{SOURCE}/tests/testbeds/deploy/holder.py"
-RELEASE = "af726ab3"
-"""Release 0.7.0, whose files are in /shared/release."""
 TIMEOUT_S = 420
 interrupted = threading.Event()
 

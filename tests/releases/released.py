@@ -1,0 +1,23 @@
+"""The releases whose code the tests take from Git history, oldest first."""
+
+from typing import NamedTuple
+
+
+class Release(NamedTuple):
+    level: int
+    """The highest feature level that the release supports."""
+    fixtures: str
+    """The name of its files in tests/data/releases."""
+
+
+RELEASES = {
+    "b5d269ed": Release(1, "b5d269ed"),
+    "581bcc88": Release(3, "581bcc88"),
+    "8f0109d0": Release(4, "0.5.0"),
+    "77bfce76": Release(5, "0.6.0"),
+    "af726ab3": Release(6, "0.7.0"),
+    "1439c1e0": Release(7, "0.8.0"),
+}
+LATEST = [*RELEASES][-1]
+ROLLBACK_TARGETS = [commit for commit, release in RELEASES.items() if release.level >= 4]
+"""The releases that a deploy can return to. They must open today's stores and pickles."""
