@@ -20,9 +20,11 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
+from folkmoot.core.cancellation.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.runtime.backend import running_task
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
 from folkmoot.core.state.machine import Machine, Registry, is_built_in
@@ -30,11 +32,9 @@ from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.backend import running_task
 from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.link import Transport
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from folkmoot.transport.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.transport.tcp import TcpTransport, is_loopback
 
 log = loggers.server

@@ -20,6 +20,7 @@ import attrs
 import h11
 from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, TaskStatus
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, TooLarge, UsageError
 from folkmoot.system.descriptors import is_one_of_the_last
@@ -27,7 +28,6 @@ from folkmoot.system.event_loop import accept_stream
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.secure_stream import SecureStream
-from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls import Tls
 
 log = loggers.server

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
+from folkmoot.core.cancellation.shelter import SHELTER, Shelter
 from folkmoot.core.errors import UsageError
-from folkmoot.transport.backend import IN_CALLBACK, running_backend
-from folkmoot.transport.shelter import SHELTER, Shelter
+from folkmoot.core.runtime.backend import IN_CALLBACK, running_backend
 
 
 def _running_loop() -> object:

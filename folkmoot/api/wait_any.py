@@ -29,12 +29,12 @@ from folkmoot.core.errors import (
     WouldBlock,
 )
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
+from folkmoot.core.runtime.backend import ON_BEHALF_OF, caller
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.guarded_grant import Grant
-from folkmoot.transport.backend import ON_BEHALF_OF, caller
 
 if TYPE_CHECKING:
     from anyio.abc import TaskGroup

@@ -30,7 +30,7 @@ Start with docs/architecture.md. Then read the overviews of `raft`, `state`, `re
 and `server`, followed by `session` and `client`.
 
 `config`, `errors`, `types` and `diagnostics` are the foundation, which any package may import.
-`protocol`, `runtime` and `util` are the helper packages, shared by client and server.
+`cancellation`, `protocol`, `runtime` and `util` are helper packages, shared by client and server.
 
 The core may import only `transport`. State machines are registered at startup, so it never imports
 a primitive. This file must import nothing, because it runs before every foundation module.

@@ -12,13 +12,13 @@ from folkmoot.api.url import shared_path
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConnectionLost, FolkmootError, Unavailable, UsageError
 from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.backend import running_backend
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine
 from folkmoot.shared.attachment import Attachment
 from folkmoot.shared.receipt_holder import ReceiptHolder
 from folkmoot.system import endpoint, receipts
 from folkmoot.transport.address import cause_of
-from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.link import Link, Listener, OnLink, Receiver, Transport
 from folkmoot.transport.protocol_link import ProtocolLink

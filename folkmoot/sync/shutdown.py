@@ -13,6 +13,7 @@ from typing import Any
 
 import anyio
 
+from folkmoot.core.cancellation import shelter
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native, real_time
 from folkmoot.primitives.grants.claim import Claim
@@ -30,7 +31,6 @@ from folkmoot.sync.runtime.host import is_own_thread
 from folkmoot.sync.runtime.log_thread import LOG_WITHIN_S
 from folkmoot.sync.runtime.process import ON_START, Process, this_caller, this_process
 from folkmoot.sync.runtime.thread import Call, run
-from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0
 """How long the exit waits for the sessions to close. Any that are still open then expire later."""

@@ -16,10 +16,18 @@ Read the modules in this order:
     protocol_link.py, stream_link.py    TCP links for asyncio and for trio
     credentials.py, tls.py              certificates and TLS, which the secure_*.py modules use
     memory.py, memory_link.py           an in-process network with fault injection
-    uncancelled.py, shelter.py          keeping tasks alive for an orderly shutdown
 
 Only `credentials.py` creates TLS contexts.
 
-May import only `system` and the core's foundation modules, such as `core.config`, `core.errors`,
-`core.types` and `core.diagnostics`.
+May import only `system`, `core.cancellation`, `core.runtime` and the core's foundation modules,
+such as `core.config`, `core.errors`, `core.types` and `core.diagnostics`.
 """
+
+from typing import TYPE_CHECKING
+
+from folkmoot._old_paths import moved_submodule
+
+if not TYPE_CHECKING:  # type checkers would accept any name
+
+    def __getattr__(name: str) -> object:
+        return moved_submodule(__name__, name)

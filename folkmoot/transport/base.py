@@ -27,6 +27,8 @@ from typing import Self
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.uncancelled import UncancelledTasks
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import RemoteProtocolError, UsageError
 from folkmoot.transport.frame import FrameReader
@@ -39,8 +41,6 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
-from folkmoot.transport.shelter import shelter_task
-from folkmoot.transport.uncancelled import UncancelledTasks
 
 logger = loggers.transport
 

@@ -20,8 +20,8 @@ from typing import Protocol
 
 import anyio
 
-from folkmoot.transport.backend import running_backend
-from folkmoot.transport.uncancelled import UncancelledTasks
+from folkmoot.core.cancellation.uncancelled import UncancelledTasks
+from folkmoot.core.runtime.backend import running_backend
 
 Callback = Callable[[], None]
 

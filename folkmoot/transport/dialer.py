@@ -16,8 +16,8 @@ from typing import Generic, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.transport.resolver import NAMES_MAX, RETRY_S, Name, Resolver, is_ip_address
-from folkmoot.transport.shelter import shelter_task
 
 T = TypeVar("T")
 

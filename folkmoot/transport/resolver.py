@@ -22,7 +22,7 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.transport.backend import running_backend
+from folkmoot.core.runtime.backend import running_backend
 
 REFRESH_S = 15.0
 """Interval between background lookups. `getaddrinfo` does not report a record's TTL."""

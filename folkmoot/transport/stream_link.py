@@ -9,9 +9,9 @@ from __future__ import annotations
 import anyio
 from anyio.abc import ByteStream
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.transport.address import cause_of
 from folkmoot.transport.base import BaseLink, BaseTransport
-from folkmoot.transport.shelter import shelter_task
 
 RECEIVE_BYTES = 64 << 10
 """The size of one read, which is allocated each time. From 128 KiB up, the C library requests every

@@ -38,6 +38,7 @@ from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, ConnectionLost
+from folkmoot.core.runtime.backend import running_backend
 from folkmoot.system import event_loop
 from folkmoot.system.descriptors import is_one_of_the_last, room_for_links
 from folkmoot.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
@@ -47,7 +48,6 @@ from folkmoot.transport.address import (
     parse_address,
     printable,
 )
-from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.credentials import Credentials, Proof
 from folkmoot.transport.dialer import Dialer

@@ -18,7 +18,7 @@ Read `driver`, `connections`, `resource` and `client` first. The other modules s
 
 - Timeouts, retries and background loops: `deadline`, `background`, `call_hook`.
 - Transactions: `command_collector`, `open_transactions`.
-- Code that holds a grant: `blocks`, `block_scope`, `unreported`.
+- Code that holds a grant: `blocks`, `unreported`.
 - Forks, process lifetimes and pickling: `process_check`, `session_proofs`, `resource_recipe`.
 - Monitoring: `observers`, `telemetry`, `observed`, `stats`.
 

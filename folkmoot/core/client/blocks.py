@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Generic, TypeVar
 
-from folkmoot.transport.backend import caller
+from folkmoot.core.runtime.backend import caller
 
 T = TypeVar("T")
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.client.blocked_calls import BlockedCalls
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.diagnostics import loggers
@@ -22,7 +23,6 @@ from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.core.session.session import SessionClient
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
-from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
 
 Inbox = deque["tuple[Connection, list[Frame] | None, str]"]

@@ -12,8 +12,8 @@ from weakref import ref
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.runtime.backend import caller
 from folkmoot.core.session.resources import Target
-from folkmoot.transport.backend import caller
 
 
 @lazy_attrs.define(eq=False)

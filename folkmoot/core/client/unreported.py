@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from weakref import ref
 
 from folkmoot.core.errors import SessionExpired
-from folkmoot.transport.backend import ON_BEHALF_OF, caller
+from folkmoot.core.runtime.backend import ON_BEHALF_OF, caller
 
 THREAD_REQUEST: ContextVar[object] = ContextVar("folkmoot_request", default=None)
 """Identifies the unit of work, such as a web request, that a reused thread is serving. Set once the

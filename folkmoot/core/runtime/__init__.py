@@ -4,11 +4,12 @@ The client and the server each have one task that owns their state. Callbacks an
 input for that task and set its `Wakeup`. The caller of an operation waits for the result in a
 `Waiter`. In reading order:
 
+    backend     which event loop and which task are running
     wakeup      `Wakeup` and `Waiter`
     loop_clock  the clock for deadlines, which includes the time that the host was suspended
     real_time   timers that keep running while a test freezes time
     native      operating system threads and locks under gevent
     reloader    detects the parent process of a development server's reloader
 
-Pure code must not import this package. It may import only `transport` and the foundation modules.
+Pure code must not import this package. It may import only `system` and the foundation modules.
 """

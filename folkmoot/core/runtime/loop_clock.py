@@ -15,8 +15,8 @@ import sys
 from collections.abc import Callable
 
 from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.backend import running_backend
 from folkmoot.system import clocks
-from folkmoot.transport.backend import running_backend
 
 _NOTICEABLE_S = 0.05
 """Smaller increases are ignored as noise: suspension is the difference between two clocks, which

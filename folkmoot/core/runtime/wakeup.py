@@ -31,7 +31,7 @@ from typing import Any, Generic, TypeVar
 
 from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.runtime import real_time
-from folkmoot.transport.backend import running_backend
+from folkmoot.core.runtime.backend import running_backend
 
 T = TypeVar("T")
 

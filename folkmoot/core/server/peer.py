@@ -22,6 +22,7 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.status import DeadLink
@@ -31,7 +32,6 @@ from folkmoot.core.runtime.loop_clock import loop_clock
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.link_monitor import PING_FRAME, RECEIPT, Action, LinkMonitor, LinkState
 from folkmoot.core.types import NodeId
-from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
 
 if TYPE_CHECKING:

@@ -27,6 +27,7 @@ import anyio.lowlevel
 import attrs
 from anyio.abc import TaskStatus
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.trace import TraceEvent
@@ -90,7 +91,6 @@ from folkmoot.system.free_memory import FreeMemory
 from folkmoot.system.process_proof import ProofReader
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
-from folkmoot.transport.shelter import shelter_task
 
 log = loggers.server
 T = TypeVar("T")

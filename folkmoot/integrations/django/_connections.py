@@ -18,8 +18,8 @@ from django.db.backends.signals import connection_created
 
 from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
+from folkmoot.core.runtime.backend import running_backend
 from folkmoot.sync.runtime.thread import is_in_loop
-from folkmoot.transport.backend import running_backend
 
 if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper as Connection

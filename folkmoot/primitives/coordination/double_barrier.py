@@ -21,6 +21,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import NotHeld, SessionEnded
+from folkmoot.core.runtime.backend import caller
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
@@ -30,7 +31,6 @@ from folkmoot.primitives.coordination.double_barrier_machine import (
 )
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
-from folkmoot.transport.backend import caller
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

@@ -42,6 +42,7 @@ from folkmoot.core.errors import (
     NotHeld,
     UsageError,
 )
+from folkmoot.core.runtime.backend import IN_CALLBACK
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import held_words
@@ -69,7 +70,6 @@ from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable, check_callback
 from folkmoot.primitives.watching.watch import Resync, Watch
-from folkmoot.transport.backend import IN_CALLBACK
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

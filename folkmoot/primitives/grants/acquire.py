@@ -31,6 +31,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.choice import CHOICE
+from folkmoot.core.runtime.backend import caller
 from folkmoot.core.session.claim_states import GRANTED, Input
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import ConnectionState, Duration, seconds
@@ -38,7 +39,6 @@ from folkmoot.primitives.base.timeouts import TimedWait
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.deadlock import held_by_sibling, wait_reported
-from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
 """The errors that a command raises when no response arrives."""

@@ -23,13 +23,13 @@ import anyio
 from folkmoot.core.client.resource import Undo
 from folkmoot.core.errors import Deadlock, FolkmootError
 from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.sessions.deadlock import NAMED_MAX
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.grants.claim import Claim
-from folkmoot.transport.backend import ON_BEHALF_OF
 
 LINK_AFTER_S = 0.5
 """Seconds before a wait is reported for deadlock detection across the two sessions of a shared://

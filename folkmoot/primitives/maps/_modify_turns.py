@@ -17,7 +17,7 @@ import anyio
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import real_time
-from folkmoot.transport.backend import caller
+from folkmoot.core.runtime.backend import caller
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
@@ -26,7 +27,6 @@ from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.reader import LIVE
 from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
-from folkmoot.transport.shelter import shelter_task
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

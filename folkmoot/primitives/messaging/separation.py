@@ -27,6 +27,7 @@ from folkmoot.core.client.deadline import LEAVE_S
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.errors import FolkmootError, TaskTimeout
 from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import Input
 from folkmoot.primitives.grants.claim import UNUSED
@@ -34,7 +35,6 @@ from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.primitives.messaging.queue_machine import NO_LOSSES, Losses, QueueMachine
 from folkmoot.primitives.messaging.task import Task
 from folkmoot.system.processes import at_fork
-from folkmoot.transport.backend import ON_BEHALF_OF
 
 SUSPICIOUS_LOSSES = range(2, 11)
 """The numbers of consecutive lost sessions for which a job is suspected of crashing its process.

@@ -21,6 +21,7 @@ from folkmoot.core.errors import (
     TaskTimeout,
     text_of,
 )
+from folkmoot.core.runtime.backend import is_stray_cancellation
 from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED
 from folkmoot.core.types import DURATION_MAX_S, Duration, seconds
@@ -33,7 +34,6 @@ from folkmoot.primitives.grants.guarded_grant import (
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.values.encoding import Undecodable, Values
 from folkmoot.system.interrupts import is_from_signal
-from folkmoot.transport.backend import is_stray_cancellation
 
 V = TypeVar("V")
 

@@ -49,6 +49,7 @@ from folkmoot.core.errors import (
     StorageFull,
     UsageError,
 )
+from folkmoot.core.runtime.backend import running_task
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.types import Duration, integer, plain_scalar, seconds
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -62,7 +63,6 @@ from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.subscription import Gap, Subscription
 from folkmoot.primitives.watching.watch import Asking, Resync
-from folkmoot.transport.backend import running_task
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

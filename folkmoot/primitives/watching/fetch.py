@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from anyio import CancelScope
 
+from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.errors import ClosedError
-from folkmoot.transport.shelter import shelter_task
 
 if TYPE_CHECKING:
     from folkmoot.core.client.driver import SessionDriver

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.client.resource import Call, ResourceHandle, Undo
 from folkmoot.core.errors import ClosedError, GrantLost, OperationTimeout
+from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.session.claim_states import TRANSITIONS, Input, State
 from folkmoot.core.session.loan import LentCommand, NeedsLoop
 from folkmoot.core.types import Duration
@@ -27,7 +28,6 @@ from folkmoot.primitives.locking.lock import Lock
 from folkmoot.sync.direct.exchange import Exchange
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.process import this_process
-from folkmoot.transport.backend import ON_BEHALF_OF
 
 if TYPE_CHECKING:
     from folkmoot.sync.direct.loan import Loan

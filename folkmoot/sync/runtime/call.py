@@ -16,13 +16,13 @@ import anyio.lowlevel
 
 from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
+from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.runtime.blocks import Block
 from folkmoot.sync.runtime.host import Caller, Gate
 from folkmoot.sync.runtime.loop_thread import LoopThread, ended_error
 from folkmoot.sync.runtime.process import this_process
 from folkmoot.system.interrupts import LOCK_WAIT_S
-from folkmoot.transport.backend import ON_BEHALF_OF
 
 R = TypeVar("R")
 

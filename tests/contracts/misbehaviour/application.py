@@ -22,9 +22,9 @@ import httpx
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app as cli
+from folkmoot.core.cancellation import shelter
 from folkmoot.core.client import background
 from folkmoot.core.runtime import native
-from folkmoot.transport import shelter
 from tests.contracts.grants.runtimes import Tasks, Threads, drive, result
 from tests.contracts.misbehaviour.forms import COMMANDS, FORMS, resource_of
 from tests.contracts.misbehaviour.table import CLOSES, Cell

@@ -21,12 +21,12 @@ from anyio.lowlevel import checkpoint
 from folkmoot.core.client.resource import name_of
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
+from folkmoot.core.runtime.backend import running_backend
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import LAST_EVENTS
 from folkmoot.core.session.requests import Ending, RequestTable
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Consistency
-from folkmoot.transport.backend import running_backend
 from tests.support.primitives.harness import Harness
 
 _TASKS = set()

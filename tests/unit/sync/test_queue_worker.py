@@ -11,9 +11,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.cancellation import shelter
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
-from folkmoot.transport import shelter
 from tests.support.polling import wait_until
 from tests.support.processes import run_python
 

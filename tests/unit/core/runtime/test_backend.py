@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import trio
 
-from folkmoot.transport.backend import running_backend, running_task
+from folkmoot.core.runtime.backend import running_backend, running_task
 
 
 @pytest.mark.parametrize("missing", ["lowlevel.in_trio_task", "lowlevel"])

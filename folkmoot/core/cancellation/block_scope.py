@@ -8,8 +8,8 @@ from types import TracebackType
 
 import anyio
 
-from folkmoot.transport.backend import is_stray_cancellation, running_task
-from folkmoot.transport.trio_cancellation import Receipt
+from folkmoot.core.cancellation.trio_cancellation import Receipt
+from folkmoot.core.runtime.backend import is_stray_cancellation, running_task
 
 _REASON = "a folkmoot grant was lost"
 

@@ -22,7 +22,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from folkmoot.transport.backend import running_task
+from folkmoot.core.runtime.backend import running_task
 
 CLEANUP_TIMEOUT_S = 10.0
 """How long a session or server stays up for application code that is ending."""

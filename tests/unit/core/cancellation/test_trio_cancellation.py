@@ -6,8 +6,8 @@ import anyio
 import pytest
 import trio
 
-from folkmoot.core.client.block_scope import BlockScope
-from folkmoot.transport import trio_cancellation
+from folkmoot.core.cancellation import trio_cancellation
+from folkmoot.core.cancellation.block_scope import BlockScope
 
 
 async def in_a_thread(block, _):

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.transport.shelter import SHELTER, shelter_task
+from folkmoot.core.cancellation.shelter import SHELTER, shelter_task
 
 
 class UncancelledTasks:
