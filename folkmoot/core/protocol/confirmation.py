@@ -15,23 +15,23 @@ from collections.abc import Iterator
 from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
 
 CONFIRMATION_LEVEL = 5
-PROMISING_REQUESTS = range(NUMBER_MAX + 1, NUMBER_MAX + 1 + (1 << 22))
+WILL_CONFIRM_REQUESTS = range(NUMBER_MAX + 1, NUMBER_MAX + 1 + (1 << 22))
 """The request numbers, ignoring choice bits, with which a session promises to confirm."""
-PROMISING_ATTEMPT = 1 << 62
-"""The attempt bit that promises confirmation for a lease, whose calls share request numbers."""
+WILL_CONFIRM_BIT = 1 << 62
+"""The bit of a call ID that promises confirmation. A lease's calls share their request numbers."""
 ABSENT = "absent"
 """The cause in the `ended` event of a provisional claim that the cluster has dropped."""
 
 
-def promising(numbers: Iterator[int]) -> Iterator[int]:
+def will_confirm_numbers(numbers: Iterator[int]) -> Iterator[int]:
     """Map a client's request numbers to ones that promise a confirmation."""
-    return map(_promising, numbers)
+    return map(_will_confirm_number, numbers)
 
 
-def _promising(number: int) -> int:
-    return PROMISING_REQUESTS[number % len(PROMISING_REQUESTS)]
+def _will_confirm_number(number: int) -> int:
+    return WILL_CONFIRM_REQUESTS[number % len(WILL_CONFIRM_REQUESTS)]
 
 
-def is_promising(request: int) -> bool:
+def will_confirm(request: int) -> bool:
     """Return whether a session's request number promises a confirmation."""
-    return request % (1 << NUMBER_BITS) in PROMISING_REQUESTS
+    return request % (1 << NUMBER_BITS) in WILL_CONFIRM_REQUESTS

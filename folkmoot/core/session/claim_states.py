@@ -20,7 +20,7 @@ class State(StrEnum):
     """The claim's `with` block was told to stop for a hand-over to another client. Unlike in
     REVOKED, the end of the block does not release the claim.
     """
-    RETURNING = auto()
+    IN_TRANSACTION = auto()
     """A transaction that releases the claim is in flight."""
     RELEASING = auto()
     RELEASED = auto()
@@ -46,10 +46,10 @@ class Input(StrEnum):
     """The client stops tracking a leased grant, without sending a release."""
     KEEP = auto()
     KEEP_FAILED = auto()
-    RETURN = auto()
-    RETURN_APPLIED = auto()
-    RETURN_REFUSED = auto()
-    RETURN_UNKNOWN = auto()
+    TRANSACTION_BEGUN = auto()
+    TRANSACTION_APPLIED = auto()
+    TRANSACTION_REFUSED = auto()
+    TRANSACTION_UNKNOWN = auto()
     """The caller stopped waiting for the releasing transaction, and may think it holds the
     grant.
     """
@@ -68,7 +68,7 @@ class Effect(StrEnum):
     WITHDRAW = auto()
 
 
-GRANTED = frozenset({State.HELD, State.REVOKED, State.KEPT, State.RETURNING})
+GRANTED = frozenset({State.HELD, State.REVOKED, State.KEPT, State.IN_TRANSACTION})
 """The states in which the cluster counts the claim as held, as far as the client knows."""
 FINAL = frozenset({State.RELEASED, State.LOST})
 
@@ -86,13 +86,13 @@ _WHILE_GRANTED: dict[Input, Transition] = {
     Input.REVOKE: (State.REVOKED, (Effect.STOP,)),
     Input.DETACH: (State.RELEASED, ()),
     Input.KEEP: (State.KEPT, (Effect.STOP,)),
-    Input.RETURN_APPLIED: (State.RELEASED, ()),
-    Input.RETURN_UNKNOWN: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
+    Input.TRANSACTION_APPLIED: (State.RELEASED, ()),
+    Input.TRANSACTION_UNKNOWN: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
 }
 
 TRANSITIONS: dict[State, dict[Input, Transition]] = {
     State.WAITING: {**_UNTIL_RELEASED, Input.GRANT: (State.HELD, ())},
-    State.HELD: {**_WHILE_GRANTED, Input.RETURN: (State.RETURNING, ())},
+    State.HELD: {**_WHILE_GRANTED, Input.TRANSACTION_BEGUN: (State.IN_TRANSACTION, ())},
     State.REVOKED: _WHILE_GRANTED,
     State.KEPT: {
         **_WHILE_GRANTED,
@@ -100,17 +100,17 @@ TRANSITIONS: dict[State, dict[Input, Transition]] = {
         Input.REVOKE: (State.KEPT, ()),
         Input.KEEP_FAILED: (State.REVOKED, (Effect.CORRECT,)),
     },
-    State.RETURNING: {**_WHILE_GRANTED, Input.RETURN_REFUSED: (State.HELD, ())},
+    State.IN_TRANSACTION: {**_WHILE_GRANTED, Input.TRANSACTION_REFUSED: (State.HELD, ())},
     State.RELEASING: {
         Input.SETTLE: (State.RELEASED, ()),
         Input.GIVE_UP: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
         Input.END: (State.RELEASED, (Effect.STOP,)),
         Input.END_SESSION: (State.RELEASED, ()),  # the block was protected to its end
-        Input.RETURN_APPLIED: (State.RELEASED, ()),
+        Input.TRANSACTION_APPLIED: (State.RELEASED, ()),
         Input.KEEP_FAILED: (State.RELEASING, (Effect.CORRECT,)),
     },
     State.RELEASED: {
-        Input.RETURN_UNKNOWN: (State.RELEASED, (Effect.STOP,)),
+        Input.TRANSACTION_UNKNOWN: (State.RELEASED, (Effect.STOP,)),
         Input.KEEP_FAILED: (State.RELEASED, (Effect.CORRECT,)),
     },
     State.LOST: {Input.KEEP_FAILED: (State.LOST, (Effect.CORRECT,))},
@@ -119,13 +119,13 @@ TRANSITIONS: dict[State, dict[Input, Transition]] = {
 _STALE = frozenset({Input.GRANT, Input.SETTLE})
 IGNORED: dict[State, frozenset[Input]] = {
     State.WAITING: frozenset(Input) - {Input.GRANT, *_UNTIL_RELEASED},
-    State.HELD: _STALE | {Input.KEEP_FAILED, Input.RETURN_REFUSED},
-    State.REVOKED: _STALE | {Input.KEEP_FAILED, Input.RETURN, Input.RETURN_REFUSED},
-    State.KEPT: _STALE | {Input.RETURN, Input.RETURN_REFUSED},
-    State.RETURNING: _STALE | {Input.KEEP_FAILED, Input.RETURN},
+    State.HELD: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_REFUSED},
+    State.REVOKED: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED},
+    State.KEPT: _STALE | {Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED},
+    State.IN_TRANSACTION: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_BEGUN},
     State.RELEASING: frozenset({Input.GRANT, Input.RELEASE, Input.LEAVE, Input.REVOKE, Input.KEEP})
-    | {Input.DETACH, Input.RETURN, Input.RETURN_REFUSED, Input.RETURN_UNKNOWN},
-    State.RELEASED: frozenset(Input) - {Input.RETURN_UNKNOWN, Input.KEEP_FAILED},
+    | {Input.DETACH, Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED, Input.TRANSACTION_UNKNOWN},
+    State.RELEASED: frozenset(Input) - {Input.TRANSACTION_UNKNOWN, Input.KEEP_FAILED},
     State.LOST: frozenset(Input) - {Input.KEEP_FAILED},
 }
 """For each state, the inputs that change nothing in it, such as late or duplicate ones."""

@@ -53,7 +53,7 @@ class LeaseFollower:
         """Stop tracking the lease's events and renewals. Idempotent."""
         self._lease.discard(self)
 
-    def on_lapse(self) -> None:
+    def on_missed_deadline(self) -> None:
         """Ignore the lease's local deadline, because another process may have renewed the lease."""
 
     def on_lease_ended(self, ending: Ending) -> None:

@@ -33,7 +33,7 @@ from folkmoot.core.state.leases.commands import LISTED_MAX
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.options import WriteOptions
-from folkmoot.primitives.grants.claim import Claim, ClaimKind, Outcome
+from folkmoot.primitives.grants.claim import Claim, ClaimKind, ReleaseCommand
 from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
 from folkmoot.primitives.grants.lease_claim import LeaseClaim, LeaseRequest, request_for
@@ -188,7 +188,7 @@ class Lease:
             await self._state.client.stay()
             # Check explicitly, because entering awaits no command that would fail after a close.
             self._state.client.check_running()
-            return Grant(_Keeper(self._state, renews=True))
+            return Grant(_LeaseBlock(self._state, renews=True))
 
         return Guarded(obtain, repr(self))
 
@@ -197,7 +197,7 @@ class Lease:
 
         Return the local claim that tracks the lease for this purpose.
         """
-        claim = _Keeper(self._state, renews=False)
+        claim = _LeaseBlock(self._state, renews=False)
         Guard(claim, on_lost)
         if claim.ending is not None:
             on_lost()
@@ -231,7 +231,7 @@ class Lease:
         return f"<Lease {self.number}{label}, {state}>"
 
 
-_KEEPER = ClaimKind(
+_LEASE_BLOCK = ClaimKind(
     "lease",
     LeaseLost,
     OperationTimeout,
@@ -242,13 +242,13 @@ _KEEPER = ClaimKind(
 )
 
 
-class _Keeper(LeaseClaim):
+class _LeaseBlock(LeaseClaim):
     """A local claim on the lease itself, as for `async with lease`. Releasing it revokes the
     lease.
     """
 
     def __init__(self, lease: LeaseState, *, renews: bool) -> None:
-        super().__init__(lease.resource, _KEEPER, LeaseRequest.new(lease, None))
+        super().__init__(lease.resource, _LEASE_BLOCK, LeaseRequest.new(lease, None))
         self.token, self.renews = lease.number, renews
         self.client.requests.add(self)
         self.apply(Input.GRANT)
@@ -276,13 +276,15 @@ class _Keeper(LeaseClaim):
     def on_new_session(self) -> None:
         """Do nothing: `LeaseState` itself checks in each new session that the lease is alive."""
 
-    def release_command(self, outcome: Outcome | None = None) -> tuple[Any, tuple[object, ...]]:
+    def release_command(
+        self, command: ReleaseCommand | None = None
+    ) -> tuple[Any, tuple[object, ...]]:
         return self.kind.withdraw, ()
 
-    def _send_release(self, outcome: Outcome | None = None) -> None:
+    def _send_release(self, command: ReleaseCommand | None = None) -> None:
         if self.ending is None:
             self.lease.stop_claims()
-            super()._send_release(outcome)
+            super()._send_release(command)
         # The block has lost the lease. Do not revoke it, because another process may still use it.
         # If none does, it will expire.
         else:

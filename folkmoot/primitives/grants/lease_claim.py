@@ -7,7 +7,7 @@ it. The session only carries its commands and events.
   lease, so any process can repeat the request. After a lost session, a waiter simply sends its
   request again.
 - The end of a session releases nothing, so an interrupted release is repeated in the next session.
-- Several calls may share one claim. Each call has a random ID, its *attempt*, which it sends when
+- Several calls may share one claim. Each call has a random *call ID*, which it sends when
   it requests or withdraws. The machine ignores the withdrawal of a grant that a different call has
   also requested.
 """
@@ -36,13 +36,13 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.choice import CHOICE
-from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT
+from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.claim_states import GRANTED, Input, State
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, check_text, seconds
 from folkmoot.primitives.grants.acquire import Acquisition
-from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, ReleaseCommand
 from folkmoot.primitives.grants.lease_state import REVOKED, LeaseState
 
 R = TypeVar("R")
@@ -60,8 +60,8 @@ class LeaseRequest:
 
     lease: LeaseState
     number: int
-    attempt: int
-    is_repeatable: bool
+    call_id: int
+    is_shared: bool
     """Whether the request number is derived from the lease, so that other calls, from any process,
     can continue the same claim.
     """
@@ -76,12 +76,12 @@ class LeaseRequest:
         if key is not None:
             digest = hashlib.sha256(f"{lease.number}/{key}".encode(errors="surrogatepass")).digest()
             number = int.from_bytes(digest[:8]) >> (64 - _REQUEST_BITS)
-        attempt = 1 + random.getrandbits(_REQUEST_BITS)
+        call_id = 1 + random.getrandbits(_REQUEST_BITS)
         # Promise to confirm the grant, so that the cluster drops the wait if the caller dies. A
         # wait with `keep_place` makes no such promise, because it is meant to outlast its caller.
         if not keeps_place:
-            attempt |= PROMISING_ATTEMPT
-        return cls(lease, 1 << _REQUEST_BITS | number, attempt, key is not None, keeps_place)
+            call_id |= WILL_CONFIRM_BIT
+        return cls(lease, 1 << _REQUEST_BITS | number, call_id, key is not None, keeps_place)
 
 
 class LeaseClaim(Claim):
@@ -97,7 +97,7 @@ class LeaseClaim(Claim):
         super().__init__(resource, kind, part=part)
         self.request, self.key = request, request.number
         self.lease = self._lifetime = request.lease
-        self._period = self.lease.lapses
+        self._period = self.lease.missed_deadlines
         self.scope: LeaseScope = self.lease.scope()
         # Normally, a task that loses a grant without noticing gets an error on its next write.
         # Disable that, because the task may have left this grant to another process.
@@ -107,7 +107,7 @@ class LeaseClaim(Claim):
     @property
     def opening_scope(self) -> LeaseScope:
         """The `fence=` value for requesting the claim. It names the lease and this call."""
-        return self.lease.scope(attempt=self.request.attempt)
+        return self.lease.scope(call_id=self.request.call_id)
 
     @property
     def is_relied_on(self) -> bool:
@@ -127,7 +127,7 @@ class LeaseClaim(Claim):
         """Register the claim with the client and the lease."""
         super().open()
         self.lease.add(self)
-        if self.request.is_repeatable:
+        if self.request.is_shared:
             self._forget_duplicates()
 
     def _forget_duplicates(self) -> None:
@@ -149,10 +149,10 @@ class LeaseClaim(Claim):
         is_collected = self.handle is not None and self.handle() is None
         return is_collected and self.state is State.HELD and not self.has_block
 
-    async def leave(self, outcome: Outcome | None = None) -> None:
+    async def leave(self, command: ReleaseCommand | None = None) -> None:
         """Check the lease's deadline, then end the block and release the grant."""
-        self.lease.notice_lapse()
-        await super().leave(outcome)
+        self.lease.notice_missed_deadline()
+        await super().leave(command)
 
     def withdraw_wait(self) -> None:
         """Withdraw the request now, unless it was made with `keep_place`.
@@ -160,19 +160,19 @@ class LeaseClaim(Claim):
         The caller normally does so itself, but it may wake only after the client has closed.
         """
         if not self.request.keeps_place:
-            self.withdraw_attempt()
+            self.withdraw_call()
         super().withdraw_wait()
 
-    def withdraw_attempt(self) -> None:
+    def withdraw_call(self) -> None:
         """Withdraw this call's request. If it was granted, and another call for the same lease has
         requested it too, the cluster keeps the grant.
         """
-        scope = self.opening_scope if self.request.is_repeatable else self.scope
+        scope = self.opening_scope if self.request.is_shared else self.scope
         self._send(*self.release_command(UNUSED), scope)
 
     # Called by the lease
 
-    def on_lapse(self) -> None:
+    def on_missed_deadline(self) -> None:
         """Stop the claim's block or wait, because the lease's local deadline has passed.
 
         The lease may still be alive in the cluster, and may still own the grant.
@@ -216,24 +216,24 @@ class LeaseClaim(Claim):
     def on_new_session(self) -> None:
         """If the claim is granted, ask whether the grant ended while the client had no session."""
         if self.state in GRANTED:
-            _Check(self).issue()
+            _StillHeld(self).issue()
 
     def on_closing(self) -> None:
         """Withdraw a wait, unless it was made with `keep_place`. A grant stays with the lease."""
         if self.state is State.WAITING and not self.request.keeps_place:
-            self.withdraw_attempt()
+            self.withdraw_call()
         super().on_closing()
 
-    def _send_release(self, outcome: Outcome | None = None) -> None:
+    def _send_release(self, command: ReleaseCommand | None = None) -> None:
         if self.ending is not None and self.ending.cause == EXPIRED:
             # The lease may have expired only locally. Withdraw just this call's request, so that
             # the grant survives if another process has requested it too.
-            self.withdraw_attempt()
+            self.withdraw_call()
             return
-        operation, args = self.release_command(outcome)
+        operation, args = self.release_command(command)
         # A withdrawal identifies only the request number, which another process may have reused for
         # a newer grant. Fence the withdrawal, so that it can end only this grant.
-        is_ambiguous = operation is self.kind.withdraw and self.request.is_repeatable and self.token
+        is_ambiguous = operation is self.kind.withdraw and self.request.is_shared and self.token
         self._send(operation, args, self.lease.scope(self.fence if is_ambiguous else None))
 
     def _send(
@@ -306,10 +306,10 @@ class _Release(Undo):
         self.waiter.set_exception(OutcomeUnknown(f"{self.describe()}: no answer"))
 
 
-class _Check(Undo):
+class _StillHeld(Undo):
     """Checks that a lease's grant is still held, and subscribes the new session to its events.
 
-    The command is a withdrawal, fenced by the grant, with a call ID (`attempt`) that no call has
+    The command is a withdrawal, fenced by the grant, with a call ID that no call has
     used. The machine lets only the call that requested a grant withdraw it, so the grant stays. The
     fence makes the command fail if the grant has ended.
     """
@@ -318,7 +318,7 @@ class _Check(Undo):
 
     def __init__(self, claim: LeaseClaim) -> None:
         operation, args = claim.release_command(UNUSED)
-        scope = claim.lease.scope(claim.fence, claim.request.attempt + 1)
+        scope = claim.lease.scope(claim.fence, claim.request.call_id + 1)
         super().__init__(claim.resource, operation.__name__, args, scope)
         self._claim = claim
 
@@ -441,7 +441,7 @@ def retract(claim: Claim) -> None:
     Unlike a release, this keeps the grant if another call has also requested it. Only exclusive
     grants and those with a `request_key` can be shared. For other claims, do nothing.
     """
-    if isinstance(claim, LeaseClaim) and claim.request.is_repeatable and claim.state is State.HELD:
+    if isinstance(claim, LeaseClaim) and claim.request.is_shared and claim.state is State.HELD:
         claim.apply(Input.GIVE_UP)
         _give_up(claim)
 
@@ -457,4 +457,4 @@ def _give_up(claim: LeaseClaim) -> None:
         return
     # With any other cause, the claim has already been removed or withdrawn.
     if claim.ending is None or claim.ending.cause == EXPIRED:
-        claim.withdraw_attempt()
+        claim.withdraw_call()

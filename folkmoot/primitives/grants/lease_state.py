@@ -4,7 +4,7 @@ The cluster reports how much of a lease remains. The client counts that time fro
 the request, less `drift_margin`, so its deadline precedes the cluster's. Another process may renew
 the lease, so a client with claims asks again before its deadline.
 
-A lease *lapses* when the deadline passes here. Its claims are then lost, but the lease may live on
+If this client *misses the deadline*, the claims are lost, but the lease may live on
 in the cluster, and a later answer can show that.
 """
 
@@ -41,7 +41,7 @@ class Dependent(Protocol):
     def renews(self) -> bool:
         """Whether this dependent needs the lease to be renewed in the background."""
 
-    def on_lapse(self) -> None:
+    def on_missed_deadline(self) -> None:
         """Handle the lease's local expiry. The lease may still be alive in the cluster."""
 
     def on_lease_ended(self, ending: Ending) -> None:
@@ -71,7 +71,7 @@ class LeaseState(Request):
         self.deadline = -math.inf
         self.ending: Ending | None = None
         """Why the cluster ended the lease, once that is known."""
-        self.lapses = 0
+        self.missed_deadlines = 0
         """A counter that increases whenever the client finds the local deadline passed. A claim is
         valid only while the counter has the value that it had when the claim was made.
         """
@@ -95,12 +95,12 @@ class LeaseState(Request):
         """Return the seconds until the lease may expire by this client's clock, or 0."""
         return max(0.0, self.deadline - self.client.now()) if self.deadline > -math.inf else 0.0
 
-    def has_expired(self, lapses: int) -> bool:
+    def has_expired(self, missed_deadlines: int) -> bool:
         """Whether the deadline has passed since a claim was made. Once true, it stays true."""
         self.client.check_process()
-        if not self.remaining() and lapses == self.lapses:
-            self._seen_late = lapses
-        return lapses != self.lapses or self._seen_late == lapses
+        if not self.remaining() and missed_deadlines == self.missed_deadlines:
+            self._seen_late = missed_deadlines
+        return missed_deadlines != self.missed_deadlines or self._seen_late == missed_deadlines
 
     def error(self, ending: Ending | None = None) -> LeaseLost:
         """Return the error for using the lease while no time remains."""
@@ -113,10 +113,10 @@ class LeaseState(Request):
             text = "has expired or was revoked: create a new lease"
         return lease_refused(f"lease {self.number} {text}", ending.cause, ending.index)
 
-    def scope(self, fence: Fence | tuple[int, int] | None = None, attempt: int = 0) -> LeaseScope:
+    def scope(self, fence: Fence | tuple[int, int] | None = None, call_id: int = 0) -> LeaseScope:
         """Return the `fence=` value that makes a command act for the lease, including `fence`."""
         resource_id, token = (None, None) if fence is None else fence_pair(fence)
-        return LeaseScope(resource_id, token, self.number, self._secret, attempt)
+        return LeaseScope(resource_id, token, self.number, self._secret, call_id)
 
     # Called only in the event loop
 
@@ -142,7 +142,7 @@ class LeaseState(Request):
         If the local deadline has passed, ask the cluster first: another process may have renewed
         it.
         """
-        self.notice_lapse()
+        self.notice_missed_deadline()
         if not self.remaining():
             await self.ask(Directory.inspect_lease, left=left)
             if not self.remaining():
@@ -167,7 +167,7 @@ class LeaseState(Request):
 
     def learn(self, sent_at: float, remaining_ms: int, ttl_ms: int, label: str) -> None:
         """Update the deadline, TTL and label from the response to a request sent at `sent_at`."""
-        self.notice_lapse()
+        self.notice_missed_deadline()
         self.ttl_s, self.label = ttl_ms / 1000, label
         if self.ending is None:
             remaining_s = remaining_ms / 1000 * (1.0 - self.client.config.drift_margin)
@@ -180,12 +180,12 @@ class LeaseState(Request):
             for claim in list(self._claims):
                 claim.on_lease_ended(ending)
 
-    def notice_lapse(self) -> None:
+    def notice_missed_deadline(self) -> None:
         """If the lease's local deadline has passed, tell its claims that they are lost."""
-        if self.ending is None and self.has_expired(self.lapses):
-            self.lapses += 1
+        if self.ending is None and self.has_expired(self.missed_deadlines):
+            self.missed_deadlines += 1
             for claim in list(self._claims):
-                claim.on_lapse()
+                claim.on_missed_deadline()
 
     def add(self, claim: Dependent) -> None:
         """Register a claim, to be notified when the deadline passes or the lease ends."""
@@ -214,7 +214,7 @@ class LeaseState(Request):
 
     def wake(self) -> None:
         """Handle the timer: report a passed deadline, or renew or inspect the lease if due."""
-        self.notice_lapse()
+        self.notice_missed_deadline()
         if self._claims and self.remaining() and self.client.now() >= self._due_at() - _EARLY_S:
             self.ask_in_background()
         self._plan(_EARLY_S)
@@ -229,7 +229,7 @@ class LeaseState(Request):
     def _plan(self, pause_s: float) -> None:
         remaining_s, self._timer = self.remaining(), None
         if not remaining_s:
-            self.notice_lapse()
+            self.notice_missed_deadline()
         elif self._claims:
             due_s = math.inf if self._is_asking else self._due_at() - self.client.now()
             self._timer = _Timer(self)
@@ -263,12 +263,9 @@ class LeaseState(Request):
         return self._timer is timer
 
     @property
-    def attempt(self) -> int:
-        """The `LeaseScope.attempt` of commands on the lease itself: 1 if it has claims, or else 0.
-
-        A nonzero value subscribes the session to the lease's events.
-        """
-        return int(bool(self._claims))
+    def wants_events(self) -> bool:
+        """Whether commands on the lease itself should subscribe the session to its events."""
+        return bool(self._claims)
 
 
 class _Timer:
@@ -293,7 +290,7 @@ class _LeaseCall(Call[Any]):
     __slots__ = ("_lease", "_sent_at")
 
     def __init__(self, lease: LeaseState, operation: Callable[..., Any], *args: object) -> None:
-        scope = lease.scope(attempt=lease.attempt)
+        scope = lease.scope(call_id=int(lease.wants_events))
         super().__init__(lease.resource, operation.__name__, args, scope)
         self._lease, self._sent_at = lease, lease.client.now()
 

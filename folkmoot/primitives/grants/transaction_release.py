@@ -39,13 +39,13 @@ class TransactionRelease(Call[Any]):
         """Add the release to the transaction and await the result, without cancelling the block."""
         claim = self._claim
         claim.check()
-        claim.apply(Input.RETURN)
+        claim.apply(Input.TRANSACTION_BEGUN)
         try:
             self.resource.client.issue(self)
             await self.wait()
         except BaseException:
             if self.error is None:  # otherwise `finished` has reported the refusal
-                happened = Input.RETURN_UNKNOWN if self.sequence else Input.RETURN_REFUSED
+                happened = Input.TRANSACTION_UNKNOWN if self.sequence else Input.TRANSACTION_REFUSED
                 claim.apply(happened, Ending("released"))
             raise
 
@@ -56,11 +56,11 @@ class TransactionRelease(Call[Any]):
         if self.error is None:
             self._committed()
         else:
-            self._claim.apply(Input.RETURN_REFUSED)
+            self._claim.apply(Input.TRANSACTION_REFUSED)
         super().finished()
 
     def _committed(self) -> None:
-        self._claim.apply(Input.RETURN_APPLIED)
+        self._claim.apply(Input.TRANSACTION_APPLIED)
 
 
 class _SiblingRelease(TransactionRelease):

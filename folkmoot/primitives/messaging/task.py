@@ -25,7 +25,7 @@ from folkmoot.core.runtime.backend import is_stray_cancellation
 from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED
 from folkmoot.core.types import DURATION_MAX_S, Duration, seconds
-from folkmoot.primitives.grants.claim import UNUSED, Claim, Outcome
+from folkmoot.primitives.grants.claim import UNUSED, Claim, ReleaseCommand
 from folkmoot.primitives.grants.guard import OVERTIME
 from folkmoot.primitives.grants.guarded_grant import (
     Grant,
@@ -167,7 +167,7 @@ class Task(Grant, Generic[V]):
             )
         await super().body_ended(error)
 
-    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
+    def _outcome_of(self, error: BaseException | None) -> ReleaseCommand | None:
         if (ending := self._claim.ending) is not None:
             is_late = ending.cause == OVERTIME
             return self._failure(None, False, str(ending.detail)) if is_late else UNUSED
@@ -176,7 +176,7 @@ class Task(Grant, Generic[V]):
         has_failed = error is self._stray or is_failure(error)
         return self._failure(None, False, text_of(error, repr)) if has_failed else UNUSED
 
-    async def _release(self, outcome: Outcome | None) -> None:
+    async def _release(self, outcome: ReleaseCommand | None) -> None:
         self._was_told = True  # the end of the block must not overrule this decision
         await super()._release(outcome)
 
@@ -215,7 +215,7 @@ class Task(Grant, Generic[V]):
         """Return the job for immediate redelivery without counting the attempt."""
         await self._release(UNUSED)
 
-    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
+    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> ReleaseCommand:
         return failure(self.attempt, self._retry_delay_s, delay, is_hopeless, reason)
 
 
@@ -229,7 +229,7 @@ def check_failure(delay: Duration | None, is_hopeless: bool, reason: str) -> Non
 
 def failure(
     attempt: int, retry_delay_s: float, delay: Duration | None, is_hopeless: bool, reason: str
-) -> Outcome:
+) -> ReleaseCommand:
     """Return the command that fails this attempt at a job. See `Task.fail()`."""
     if delay is None:
         doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 60)
@@ -237,7 +237,7 @@ def failure(
     else:
         delay_s = delay_seconds(delay)
     text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
-    return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
+    return ReleaseCommand(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
 
 
 def delay_seconds(delay: Duration) -> float:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT
+from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT
 from folkmoot.core.protocol.lease_scope import LEASE_SECRET_BYTES, LeaseScope
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
@@ -62,7 +62,7 @@ class Attempt:
 
         Clients of release 0.5.0 never make this promise.
         """
-        return self.number >= PROMISING_ATTEMPT
+        return self.number >= WILL_CONFIRM_BIT
 
     @property
     def request(self) -> int:
@@ -158,7 +158,7 @@ class LeaseWork:
     def _acquire(self, lease: SharedLease) -> None:
         attempt = Attempt(lease, self._exclusive(), 1 + self.rng.getrandbits(61))
         if attempt.number % 4:
-            attempt.number |= PROMISING_ATTEMPT
+            attempt.number |= WILL_CONFIRM_BIT
         self._attempts = [*self._attempts[-3:], attempt]
         timeout_ms = self.rng.choice((None, None, 0, 300))
         name, args = "acquire", (attempt.request, timeout_ms)

@@ -87,7 +87,7 @@ BUGS = {
     "a request that promised no confirmation is dropped": (
         ABSENT,
         provisional,
-        "PROMISING_ATTEMPT",
+        "WILL_CONFIRM_BIT",
         0,
         "AbsentWaitersLeave",
     ),

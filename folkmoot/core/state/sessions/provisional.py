@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from folkmoot.core.protocol.confirmation import (
     CONFIRMATION_LEVEL,
-    PROMISING_ATTEMPT,
-    is_promising,
+    WILL_CONFIRM_BIT,
+    will_confirm,
 )
 from folkmoot.core.protocol.levels import PROGRAM, Levels, level_of
 
@@ -188,9 +188,9 @@ class ProvisionalClaims:
         if level_of(context.levels, PROGRAM) < CONFIRMATION_LEVEL:
             return None
         if (attempt := context.folkmoot_attempt) is not None:
-            return self._sessions.get(self.sender) if attempt >= PROMISING_ATTEMPT else None
+            return self._sessions.get(self.sender) if attempt >= WILL_CONFIRM_BIT else None
         session = self._sessions.get(context.session)
-        return session if session and session.witness and is_promising(request) else None
+        return session if session and session.witness and will_confirm(request) else None
 
     def _settle(self, requests: dict[ClaimKey, _Request]) -> None:
         caller_waits = any(one.waits for one in requests.values())

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.core.errors import LeaseLost
-from folkmoot.core.protocol.confirmation import ABSENT, PROMISING_ATTEMPT
+from folkmoot.core.protocol.confirmation import ABSENT, WILL_CONFIRM_BIT
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.search.sim.checks import Checker, Done, Step
@@ -235,7 +235,7 @@ class AbsentWaitersLeave(Checker):
             return  # the claim ended later in the same batch
         key = resource, scope.lease, claim.order
         token = done.value[1] if name == "campaign" else done.value
-        if name == "confirm_grant" or token or scope.attempt < PROMISING_ATTEMPT:
+        if name == "confirm_grant" or token or scope.attempt < WILL_CONFIRM_BIT:
             self.askers[key] = None
         elif (askers := self.askers.setdefault(key, set())) is not None:
             askers.add(done.session)

@@ -24,7 +24,10 @@ def test_every_pair_is_either_handled_or_ignored():
 
 def test_only_a_grant_or_a_refused_transaction_leads_to_held():
     found = {(before, happened) for before, happened, after, _ in ROWS if after is State.HELD}
-    assert found == {(State.WAITING, Input.GRANT), (State.RETURNING, Input.RETURN_REFUSED)}
+    assert found == {
+        (State.WAITING, Input.GRANT),
+        (State.IN_TRANSACTION, Input.TRANSACTION_REFUSED),
+    }
 
 
 def test_final_states_are_never_left_and_send_nothing():
@@ -39,7 +42,7 @@ def test_a_grant_is_dropped_only_if_it_is_released_or_the_cluster_ended_it():
         if before in GRANTED and after not in GRANTED:
             if happened in (Input.END, Input.END_SESSION):
                 assert Effect.STOP in effects
-            elif happened not in (Input.RETURN_APPLIED, Input.DETACH):
+            elif happened not in (Input.TRANSACTION_APPLIED, Input.DETACH):
                 assert {Effect.RELEASE, Effect.WITHDRAW} & set(effects)
 
 

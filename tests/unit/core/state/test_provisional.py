@@ -3,7 +3,7 @@
 import pytest
 
 from folkmoot.core.protocol.batch import Group, Kind
-from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT, PROMISING_REQUESTS
+from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT, WILL_CONFIRM_REQUESTS
 from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.state.sessions import encode_open, provisional
 from folkmoot.transport.codec import pack
@@ -38,10 +38,10 @@ class Waiter:
         opening = encode_open(b"%d" % log.mux.index, TIMEOUT_MS, "w", witness=int(lease is None))
         self.log, self.client = log, Client(log, log.batch(opening).opened[0].session_id)
         self.owner, self.scope = self.client.id, None
-        self.request = PROMISING_REQUESTS[7] if promises else 7
+        self.request = WILL_CONFIRM_REQUESTS[7] if promises else 7
         if lease is not None:
             self.owner, self.request = lease, 1 << 61 | 7
-            self.scope = scope(lease, promises * PROMISING_ATTEMPT | self.client.id)
+            self.scope = scope(lease, promises * WILL_CONFIRM_BIT | self.client.id)
 
     def ask(self, timeout_ms=None):
         self.client.do(LOCK, "acquire", self.request, timeout_ms, fence=self.scope)

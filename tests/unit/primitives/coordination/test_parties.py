@@ -13,7 +13,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.primitives.grants.claim import Outcome
+from folkmoot.primitives.grants.claim import ReleaseCommand
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.support.primitives.simulated import simulate_process
@@ -534,7 +534,7 @@ async def test_an_item_comes_again_whatever_is_wrong_with_giving_it_back(cluster
     async with queue.take() as task:
         await task.fail(is_hopeless=None)
     task = await queue.take(timeout=60).obtain()
-    task._failure = lambda *_: Outcome(QueueMachine.nack, ("nonsense",))
+    task._failure = lambda *_: ReleaseCommand(QueueMachine.nack, ("nonsense",))
     with pytest.raises(folkmoot.NotHeld):
         await task.fail()
     assert await queue.get(timeout=60) == "job"
