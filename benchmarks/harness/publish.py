@@ -95,9 +95,10 @@ def _version(results: Results, workload: str) -> str:
 
 
 def _conditions(results: Results) -> str:
+    titles = report.WORKLOADS | report.TRIALS
     by_version: dict[str, list[str]] = {}
     for name, version in results.settings.get("earlier", {}).items():
-        by_version.setdefault(version, []).append(f"`{name}`")
+        by_version.setdefault(version, []).append(f'"{titles[name]}"')
     notes = [
         f"Rows {', '.join(names)} are from an earlier run, with Folkmoot {version}."
         for version, names in by_version.items()

@@ -186,7 +186,7 @@ def workload_lines(results: Results, workload: str) -> list[str]:
         ratio = ""
         if not system.startswith("folkmoot") and results.ratios(system, workload):
             ratio = results.spread(system, workload)
-        title = "" if lines else f"{WORKLOADS[workload]} (`{workload}`)"
+        title = "" if lines else WORKLOADS[workload]
         lines.append(line(title, NAMES[system], rate, ratio, p50, p99, " / ".join(cpu)))
     return lines
 
