@@ -40,6 +40,23 @@ jobs:
           python -m pip install -c constraints.txt '.[gateway,formats]' -r tools/platforms/requirements.txt
           python -m tools.platforms native
 
+  static:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [verify, docs]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make ${{ matrix.target }} PYTHON=python
+
   clients:
     runs-on: ubuntu-latest
     timeout-minutes: 20
