@@ -50,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' Makefile
 
-demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
+demo: $(RUN) ## start three local servers, kill the leader, and check the data
 	@$(BIN)/folkmoot demo
 
 # A named path includes its slow tests, which may need any development dependency.
@@ -89,12 +89,12 @@ verify: $(STAMP) ## lint, format check, type check, import rules, dependency aud
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }
 
-fix: $(STAMP) ## repair what ruff can, and format
+fix: $(STAMP) ## format the code, and apply ruff's fixes
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: $(STAMP) ## measure, beside the peers that are installed; then as the state grows
+bench: $(STAMP) ## run the benchmarks, and compare with the other systems that are installed
 	$(BIN)/python -m benchmarks $(ARGS)
 	$(BIN)/python -m benchmarks.one_host.everyday
 	$(BIN)/python -m benchmarks.scale.sizes $(if $(SIZES),--sizes $(SIZES))
@@ -102,21 +102,21 @@ bench: $(STAMP) ## measure, beside the peers that are installed; then as the sta
 	$(BIN)/python -m benchmarks.scale.capacity
 
 .PHONY: faults faults-all
-faults: $(STAMP) ## real processes under real faults: FAULT=power-cut, PRIMITIVE=lock, ROUNDS=n
+faults: $(STAMP) ## inject faults into real processes: FAULT=power-cut, PRIMITIVE=lock, ROUNDS=n
 	$(BIN)/python -m tests.testbeds.cells $(if $(FAULT),--fault $(FAULT)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(PRIMITIVE),--primitive $(PRIMITIVE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
 
 faults-all: FAULT = each
 faults-all: PRIMITIVE = each
-faults-all: faults ## a cell for each primitive under each fault: some hours
+faults-all: faults ## test each primitive under each fault (several hours)
 
-load: $(STAMP) ## overload, a TLS failover, a stalled watcher, a million events
+load: $(STAMP) ## test overload, a TLS failover, a stalled watcher and a million events
 	$(BIN)/python -m benchmarks.cluster.load $(ARGS)
 
 evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/internals/evidence.md
 	$(BIN)/python -m tools.evidence $(ARGS)
 
-soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
+soak: $(STAMP) ## check for leaks during an hour of load, with a fault every 30 seconds
 	$(BIN)/python -m benchmarks.cluster.soak $(ARGS)
 
 sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, HTML=file draws it
@@ -125,39 +125,39 @@ sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, 
 		$(if $(JOBS),--jobs $(JOBS)) $(if $(WITH),--with $(WITH)) $(if $(BUG),--bug $(BUG)) \
 		$(if $(OPTIONS),--options '$(OPTIONS)') $(if $(HTML),--html '$(HTML)') $(ARGS)
 
-programs: $(STAMP) ## random programs over the proxies: SEEDS=m or SECONDS=s runs many, SEED=n one
+programs: $(STAMP) ## run random programs against the API: SEEDS=m or SECONDS=s runs many, SEED=n one
 	$(BIN)/python -m tests.search.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
 		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(STEP),--step $(STEP)) \
 		$(if $(BLOCKING),--blocking)
 
-fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEED=n replays one
+fuzz: $(STAMP) ## fuzz the client protocol: SECONDS=n sets the duration, SEED=n replays one run
 	$(BIN)/python -m tests.search.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(WITH),--with $(WITH))
 
-bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
+bugs: $(STAMP) ## count the planted bugs that the simulator finds: SECONDS=n limits the search
 	$(BIN)/python -m tests.search.planted $(if $(SECONDS),--seconds $(SECONDS))
 
 seeds: $(STAMP) ## replace the stored seeds that no longer show their planted bug: BUG=name for one
 	$(BIN)/python -m tests.search.sim.hunt $(BUG)
 
-inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
+inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=n sets the total time, ARGS=cron selects one
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(INSTALL) -e '.[fuzz]'
 	$(BIN)/python -m tests.search.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
-mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, ARGS=consensus only this
+mutants: $(STAMP) ## run mutation tests: SECONDS=n limits the time, ARGS=consensus selects a group
 	THOROUGH=1 $(BIN)/python -m tests.search.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 	@echo "Open site/index.html. (While you write: $(BIN)/mkdocs serve)"
 
-notes: $(STAMP) ## show what the next release will say (see changes/README.md)
+notes: $(STAMP) ## preview the next release's notes (see changes/README.md)
 	@$(BIN)/towncrier build --draft --version next
 
 dist-check: $(STAMP) ## try the wheel, the sdist and a git URL on each Python; PYTHONS="path ..." adds some
 	$(BIN)/python -m tools.dist
 
-setup: $(STAMP) ## make or refresh the virtual environment
+setup: $(STAMP) ## create or update the virtual environment
 
 constraints: | $(BIN)/uv ## pin new dependencies in constraints.txt; ARGS=--upgrade refreshes all
 	$(RESOLVE) --universal --python-version 3.11 --all-extras pyproject.toml -o constraints.txt $(ARGS)
