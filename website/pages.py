@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from pathlib import Path
 from typing import Any
@@ -55,13 +54,11 @@ def on_files(files: Files, config: Any) -> Files:
         "wide.css": _STYLE,
         **reference.pages(),
     }
-    rows = []
     for path in sorted((ROOT / "examples").glob("*.py")):
         source = path.read_text(encoding="utf-8")
-        purpose = (ast.get_docstring(ast.parse(source)) or "").partition("\n")[0]
-        rows.append(f"| [{path.name}]({path.stem}.md) | {purpose} |")
         made[f"examples/{path.stem}.md"] = f"# {path.name}\n\n```python\n{source}```\n"
-    made["examples/index.md"] = "# Examples\n\n| program | |\n|---|---|\n" + "\n".join(rows) + "\n"
+    index = (ROOT / "examples/README.md").read_text(encoding="utf-8")
+    made["examples/index.md"] = index.replace(".py)", ".md)")
     for path in (*(ROOT / "deploy").rglob("*.*"), *(ROOT / "examples/gateway").glob("*.*")):
         made[path.relative_to(ROOT).as_posix()] = path.read_text(encoding="utf-8")
     for path in (ROOT / "clients").glob("*/README.md"):
