@@ -199,6 +199,8 @@ def earlier_members(
 
 def _open(config: NodeConfig, directory: Path) -> Files:
     if not (directory / layout.MANIFEST).is_file():
+        if directory.is_dir():
+            manifest.check_not_half_replaced(DirectoryFiles(directory))
         raise UsageError(
             f"{directory} is not a Folkmoot data directory: it has no {layout.MANIFEST}"
         )

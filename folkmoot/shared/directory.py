@@ -72,6 +72,12 @@ def has_data(root: str) -> bool:
 def require_data(root: str) -> None:
     """Raise StorageError unless `root` is an existing data directory."""
     if not has_data(root):
+        # Import late, because a client otherwise needs none of the storage code.
+        from folkmoot.core.storage.disk.files import DirectoryFiles
+        from folkmoot.core.storage.metadata.manifest import check_not_half_replaced
+
+        if os.path.isdir(root):
+            check_not_half_replaced(DirectoryFiles(root))
         raise StorageError(f"there is no Folkmoot data directory at {root}: check the path")
 
 

@@ -28,7 +28,12 @@ from folkmoot.core.storage.log.segment import (
 )
 from folkmoot.core.storage.metadata import hard_state, known_faults
 from folkmoot.core.storage.metadata.hard_state import Slot
-from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, decode_manifest
+from folkmoot.core.storage.metadata.manifest import (
+    Manifest,
+    SegmentEntry,
+    check_not_half_replaced,
+    decode_manifest,
+)
 from folkmoot.core.storage.recovery import STALE_MANIFEST, damage_in_tail, newer_segments, walk
 from folkmoot.core.storage.snapshots.snapshot_file import (
     file_name,
@@ -145,6 +150,7 @@ def size_bytes_of(files: Files) -> int:
 
 def _examine_manifest(files: Files, report: Examination) -> None:
     try:
+        check_not_half_replaced(files)
         report.manifest = decode_manifest(files.read(layout.MANIFEST), layout.MANIFEST)
     except StorageError as error:
         report.add_finding(layout.MANIFEST, 0, str(error))

@@ -183,32 +183,37 @@ def _check_has_no_data(files: Files) -> None:
 
     Only the remains of an interrupted initialization may be overwritten.
     """
-    where = files.describe(layout.MANIFEST)
+    if evidence := _evidence_of_use(files):
+        manifest.check_not_half_replaced(files)
+        raise StorageCorrupt(
+            f"{files.describe(layout.MANIFEST)} is missing, but {evidence}: "
+            "restore the file, or rebuild this member from the others"
+        )
+
+
+def _evidence_of_use(files: Files) -> str:
+    """Describe a term, vote or record that the directory holds, or return "" if it has none."""
     if layout.HARD_STATE in files.list():
         data = files.read(layout.HARD_STATE)
         for start in (0, hard_state.SLOT_BYTES):
             slot = hard_state.decode_slot(data[start : start + hard_state.SLOT_BYTES])
             if slot is not None and slot.sequence > 1:
-                raise StorageCorrupt(
-                    f"{where} is missing, but hard_state at offset {start} holds {slot.state}: "
-                    "restore the file, or rebuild this member from the others"
-                )
+                return f"hard_state at offset {start} holds {slot.state}"
     for subdir, start in (layout.LOG_DIR, HEADER_BYTES), (layout.SNAPSHOT_DIR, 0):
         for name in own_names(files, subdir):
             if any_but_zero(files.read(f"{subdir}/{name}"), start):
-                raise StorageCorrupt(
-                    f"{where} is missing, but {files.describe(f'{subdir}/{name}')} holds records: "
-                    "restore the file, or rebuild this member from the others"
-                )
+                return f"{files.describe(f'{subdir}/{name}')} holds records"
+    return ""
 
 
 def is_unused(files: Files) -> bool:
     """Whether a directory has never taken part in a cluster.
 
     That is so if it has no manifest, has a blank identity, or is still at term 0 without any entry
-    or snapshot.
+    or snapshot. Raises StorageCorrupt if it has data, but has lost its manifest.
     """
     if layout.MANIFEST not in files.list():
+        _check_has_no_data(files)
         return True
     found = manifest.load_manifest(files)
     if found.identity.is_blank:

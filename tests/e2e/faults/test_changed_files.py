@@ -1,8 +1,11 @@
 """Data files are removed, replaced or damaged under a running server, and the remedies work."""
 
+import errno
 import json
 import os
+import re
 import shutil
+import subprocess
 import sys
 from contextlib import closing, contextmanager
 from functools import partial
@@ -121,18 +124,94 @@ async def test_the_very_next_write_is_refused(mistake, word, monkeypatch, caplog
     assert caplog.text.count("writes are refused") == 1
 
 
-@pytest.mark.parametrize("removed", ["MANIFEST", "MANIFEST.new"])
-def test_a_loss_while_the_manifest_is_replaced(removed):
+@pytest.fixture
+def files():
+    """The files of a sole server that is about to replace its manifest."""
     with closing(guarded.GuardedFiles(DirectoryFiles("data"))) as files:
         files.is_alone = lambda: True
         files.lock()
         for name in "MANIFEST", "MANIFEST.new":
             files.create(name)
             files.write(name, 0, name.encode())
-        Path("data", removed).unlink()
+        yield files
+
+
+@pytest.mark.parametrize("removed", ["MANIFEST", "MANIFEST.new"])
+def test_a_loss_while_the_manifest_is_replaced(files, removed):
+    Path("data", removed).unlink()
+    files.rename("MANIFEST.new", "MANIFEST")
+    assert files.loss.startswith(f"{removed} was removed")
+    assert files.read("MANIFEST") == b"MANIFEST.new"
+
+
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs a list of open files")
+def test_no_file_is_open_while_it_is_renamed_or_replaced(files, monkeypatch):
+    def rename(old, new):
+        assert not {old, new} & {one.resolve() for one in Path("/proc/self/fd").iterdir()}
+        os.rename(old, new)
+
+    monkeypatch.setattr(os, "replace", rename)
+    files.rename("MANIFEST.new", "MANIFEST")
+    assert (files.scan(), files.read("MANIFEST")) == ("", b"MANIFEST.new")
+
+
+@pytest.mark.parametrize("removed", [[], ["MANIFEST"], ["MANIFEST", "MANIFEST.new"]])
+def test_the_manifest_can_be_saved_after_a_failed_rename(files, removed, monkeypatch):
+    def fail(old, new):
+        for name in removed:
+            Path("data", name).unlink(missing_ok=True)
+        raise OSError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(os, "replace", fail)
+    if removed:
         files.rename("MANIFEST.new", "MANIFEST")
-        assert files.loss.startswith(f"{removed} was removed")
-        assert files.read("MANIFEST") == b"MANIFEST.new"
+    else:
+        with pytest.raises(folkmoot.StorageError, match="cannot rename"):
+            files.rename("MANIFEST.new", "MANIFEST")
+        Path("data/MANIFEST").unlink()
+    assert "was removed" in files.scan()
+    assert files.read("MANIFEST") == (b"MANIFEST.new" if removed else b"MANIFEST")
+
+
+@pytest.mark.parametrize("is_identical", [True, False])
+def test_only_an_identical_copy_may_replace_a_file_before_its_first_write(files, is_identical):
+    files.release("MANIFEST")
+    replace("data/MANIFEST")  # as overlayfs does when a file is opened for writing
+    if not is_identical:
+        flip(Path("data/MANIFEST"), 7)
+    files.write("MANIFEST", 0, b"mani")
+    assert bool(files.scan()) != is_identical
+    Path("data/MANIFEST").unlink()
+    assert files.read("MANIFEST") == b"maniFEST"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "",
+        "log verify data",
+        "snapshot save saved.fm --data data",
+        "ls --url shared://./data",
+    ],
+)
+def test_a_missing_manifest_is_repaired_by_the_command_in_the_error(command):
+    def failure():
+        if command:
+            result = cli(command, None)
+            assert result.code
+            return result.out + result.err
+        with pytest.raises(folkmoot.StorageCorrupt) as raised, folkmoot.sync.open("./data"):
+            pass
+        return str(raised.value)
+
+    with folkmoot.sync.open("./data") as cluster:
+        cluster.counter("n").add()
+    flip(new := Path("data/MANIFEST").rename("data/MANIFEST.new"), 30)
+    assert "`mv " not in failure()
+    flip(new, 30)
+    subprocess.run(["sh", "-c", re.findall("`(mv .*?)`", failure())[0]], check=True)
+    with folkmoot.sync.open("./data") as cluster:
+        assert cluster.counter("n").get() == 1
 
 
 @pytest.mark.anyio

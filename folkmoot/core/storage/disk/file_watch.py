@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from folkmoot.core.storage import layout
 from folkmoot.system import disk
@@ -62,6 +63,16 @@ class WatchedFile:
         descriptor, self.descriptor = self.descriptor, None
         if descriptor is not None:
             os.close(descriptor)
+
+    def begin_writing(self, identity: os.stat_result) -> None:
+        """Follow the file that the server has opened for writing.
+
+        That may be a copy of the watched file, because overlayfs copies a file at this point.
+        """
+        if not os.path.samestat(identity, self.identity):
+            self.close()
+        self.identity, self.is_written = identity, True
+        self.open()
 
     def clear_samples(self) -> None:
         """Stop expecting any contents, before the server itself changes the sampled bytes."""
@@ -122,14 +133,30 @@ class FileWatch:
         if (file := self.files.pop(name, None)) is not None:
             file.close()
 
+    @contextmanager
+    def renaming(self, old: str, new: str) -> Iterator[None]:
+        """Close both files while the block renames one to the other.
+
+        If the target is open, Linux's SMB client deletes it and fails, and NFS does not replace it
+        atomically.
+        """
+        files = [self.files[name] for name in (old, new) if name in self.files]
+        for file in files:
+            file.close()
+        try:
+            yield
+        except BaseException:
+            for file in files:
+                file.open()
+            raise
+        self.forget(old)
+        self.add(new)
+
     def wrote(self, file: WatchedFile) -> None:
         """Handle a write to another file than the last, or one that may cover `file.earlier`.
 
         The caller has already stored the write's sample in `file.latest`.
         """
-        if not file.is_written:
-            file.is_written = True
-            file.open()
         self.last_written = file
         if file.latest[0] < file.earlier[0] + len(file.earlier[1]):
             file.earlier = file.latest

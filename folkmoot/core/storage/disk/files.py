@@ -308,6 +308,13 @@ class DirectoryFiles:
         except OSError as error:
             raise self._failed(f"cannot get the size of {path}", error) from error
 
+    def open_for_writing(self, name: str) -> os.stat_result:
+        """Return the identity of the file that writes to `name` will reach, until `release`."""
+        try:
+            return os.fstat(self._handle(name))
+        except OSError as error:
+            raise self._failed(f"cannot examine {self.root / name}", error) from error
+
     def truncate(self, name: str, size_bytes: int) -> None:
         """Shorten a file to at most `size_bytes`."""
         if self.size(name) <= size_bytes:

@@ -29,7 +29,7 @@ from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.runtime import native
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk.file_watch import SAMPLE_BYTES, FileWatch
-from folkmoot.core.storage.disk.files import DirectoryFiles, Files, write_and_rename
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files, replace_file, write_and_rename
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.system import disk
@@ -192,6 +192,9 @@ class GuardedFiles:
         if time.monotonic() >= self._check_at:  # saves a call in the hot path
             self.check()
         file = self._watch.files.get(name)
+        if file is not None and file.is_log and not file.is_written and not self.scan():
+            with self._mutex:
+                file.begin_writing(self._directory.open_for_writing(name))
         if self.loss or file is None or not file.is_log:
             self._run("write", name, offset, data)
             return
@@ -245,15 +248,19 @@ class GuardedFiles:
             if new in self._watch.files:
                 self._scan()
             if not self.loss:
+                manifest = b""
                 try:
-                    self._directory.rename(old, new)
+                    if new == layout.MANIFEST:  # no descriptor preserves it during the rename
+                        manifest = self._directory.read(old)
+                    with self._watch.renaming(old, new):
+                        self._directory.rename(old, new)
+                    return
                 except StorageError:
                     self._scan()
                     if not self.loss:
                         raise
-                else:
-                    self._watch.forget(old)
-                    self._watch.add(new)
+                if manifest and self._in_memory is not None:
+                    replace_file(self._in_memory, new, manifest, old)
                     return
         self._run("rename", old, new)
 

@@ -28,6 +28,7 @@ ID instead. Version 1 also has no snapshot files, and a single point that is alw
 
 from __future__ import annotations
 
+import shlex
 import struct
 import zlib
 
@@ -246,6 +247,21 @@ def load_manifest(files: Files) -> Manifest:
     # synced.
     files.sync_dir()
     return manifest
+
+
+def check_not_half_replaced(files: Files) -> None:
+    """Raise StorageCorrupt, with the repair, if a rename has deleted the manifest and failed."""
+    try:
+        if NAME in files.list():
+            return
+        decode_manifest(files.read(NEW_NAME))
+    except StorageError:
+        return
+    path, new_path = files.describe(NAME), files.describe(NEW_NAME)
+    raise StorageCorrupt(
+        f"{path} is missing, but its replacement {NEW_NAME} is valid. Stop any process that uses "
+        f"the directory, and repair it with `{shlex.join(['mv', new_path, path])}`"
+    )
 
 
 def is_outdated(files: Files) -> bool:
