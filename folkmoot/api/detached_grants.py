@@ -14,7 +14,7 @@ import base64
 import math
 import zlib
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -48,6 +48,7 @@ from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.messaging.queue import Task, failure
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.task import check_failure
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 __all__ = [
     "LEASE_TTL_MAX_MS",
@@ -374,7 +375,7 @@ def is_loss(error: BaseException) -> bool:
     return isinstance(error, NotHeld | Fenced | LeaseLost | ResourceDeleted | ResourceTypeError)
 
 
-@contextmanager
+@acyclic_contextmanager
 def _losses() -> Iterator[None]:
     try:
         yield

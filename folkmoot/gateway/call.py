@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 import attrs
 
@@ -12,6 +11,7 @@ from folkmoot.gateway.problems import Problem, draining
 from folkmoot.gateway.schemas import Applied
 from folkmoot.gateway.state import Gateway
 from folkmoot.gateway.values import NUMBER_FORMS, ToJson
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 
 @attrs.define
@@ -34,7 +34,7 @@ class Call:
         """The cluster, with the caller's rights."""
         return self.client.cluster
 
-    @contextmanager
+    @acyclic_contextmanager
     def interruptible(self, applied: Applied = "no") -> Iterator[None]:
         """Cancel the block and raise Problem if the caller disconnects or the gateway stops.
 

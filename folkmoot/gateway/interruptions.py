@@ -8,9 +8,10 @@ are served in between.
 import asyncio
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 import anyio
+
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 _BATCH = 16
 _PAUSE_S = 0.002
@@ -25,7 +26,7 @@ class Interruptions:
         self._abandoned: deque[anyio.CancelScope] = deque()
         self._timer: asyncio.TimerHandle | None = None
 
-    @contextmanager
+    @acyclic_contextmanager
     def scope(self, disconnected: asyncio.Future[None]) -> Iterator[anyio.CancelScope]:
         """Run a block that is cancelled when the caller disconnects or the gateway stops.
 

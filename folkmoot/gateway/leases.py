@@ -8,7 +8,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -21,6 +21,7 @@ from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 S = TypeVar("S")
 G = TypeVar("G", bound=folkmoot.Grant)
@@ -200,7 +201,7 @@ def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) 
     return {"valid_for": _round_down(valid_s), "waited": _round_down(waited_s)}
 
 
-@contextmanager
+@acyclic_contextmanager
 def repeatable() -> Iterator[None]:
     """Report an unknown outcome as `Unavailable`, for a command that is safe to repeat."""
     try:

@@ -11,7 +11,6 @@ Loops that have a caller, such as the `run()` methods, use the base class `Retry
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
@@ -28,6 +27,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.retry import SESSION_ERRORS
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 if TYPE_CHECKING:
     from folkmoot.core.client.driver import SessionDriver
@@ -186,7 +186,7 @@ def stuck_calls_reported(
     return Periodic(client, STUCK_S, check)
 
 
-@contextmanager
+@acyclic_contextmanager
 def starting(
     client: SessionDriver[Any], what: str, deadline: Deadline, retry: Retry
 ) -> Iterator[None]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeVar
 
 from anyio.lowlevel import checkpoint
@@ -12,6 +11,7 @@ from folkmoot.core.errors import FolkmootError, OperationTimeout
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.retry import SESSION_ERRORS, is_retried, retry_delay
 from folkmoot.core.types import Duration, seconds
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 if TYPE_CHECKING:
     from folkmoot.core.client.driver import SessionDriver
@@ -44,7 +44,7 @@ class Deadline:
         """Return the remaining time, or None if there is no timeout."""
         return None if self._at is None else max(at_least, self._at - self._now())
 
-    @contextmanager
+    @acyclic_contextmanager
     def limit(self, message: str, client: SessionDriver[ResourceHandle]) -> Iterator[None]:
         """Cancel the block at the deadline and raise OperationTimeout."""
         with real_time.move_on_after(self.seconds()) as scope:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
 
 from folkmoot.core.errors import BadCommand
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 _WALL_TTL = re.compile(r"ttl\b.* is -\d+: it must lie between (-1|0) and \d+$")
 
@@ -16,7 +16,7 @@ def lacks_query(error: BadCommand) -> bool:
     return " has no query " in str(error)
 
 
-@contextmanager
+@acyclic_contextmanager
 def needing_entry_pages(where: object) -> Iterator[None]:
     """Raise a clearer error if the server is too old to list map entries with their versions."""
     try:

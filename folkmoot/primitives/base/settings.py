@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import contextmanager
 from typing import Any
 
 from folkmoot.core.client.resource import Call, ResourceHandle
@@ -11,6 +10,7 @@ from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings_machine import ConfigurableMachine
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 
 class _ConfigureCall(Call[dict[str, int]]):
@@ -51,7 +51,7 @@ async def read_settings(
     return dict(config)
 
 
-@contextmanager
+@acyclic_contextmanager
 def requires_upgrade(method: str) -> Iterator[None]:
     """Explain the refusal of a server that predates an operation."""
     try:

@@ -10,7 +10,7 @@ import hashlib
 import math
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
@@ -38,6 +38,7 @@ from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
 from folkmoot.primitives.grants.lease_claim import LeaseClaim, LeaseRequest, request_for
 from folkmoot.primitives.grants.lease_state import RETRY_MAX_S, REVOKED, Client, LeaseState
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 _ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
 
@@ -464,7 +465,7 @@ def _ttl_ms(ttl: Duration) -> int:
     return math.ceil(ttl_ms)
 
 
-@contextmanager
+@acyclic_contextmanager
 def _needs_leases() -> Iterator[None]:
     """Explain the refusal of a server that predates leases."""
     try:

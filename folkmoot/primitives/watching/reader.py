@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
 from enum import IntEnum, StrEnum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -25,6 +24,7 @@ from folkmoot.primitives.watching.fetch import Fetch
 from folkmoot.primitives.watching.following import successor, wait_until_recreated
 from folkmoot.primitives.watching.pacing import STEP_BYTES
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
+from folkmoot.system.context_managers import acyclic_contextmanager
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -83,7 +83,7 @@ class Asking:
 
     _scope: CancelScope | None = None
 
-    @contextmanager
+    @acyclic_contextmanager
     def until_closed(self) -> Iterator[None]:
         """Run a block that `close` cancels."""
         with CancelScope() as self._scope:

@@ -70,6 +70,8 @@ USES = {
     "long timeout": "await cluster.map('r').set('k', 1, timeout=3600)",
     "empty queue": "with fails: await cluster.queue('r').get(timeout=0.01)",
     "key timeout": "with fails: await cluster.map('r').wait_for('k', timeout=0.01)",
+    "view timeout": "async with cluster.map('r').cached() as view:\n"
+    " with fails: await view.wait_for(2**40, timeout=0.01)",
     "refused command": TAKEN + "with fails: await cluster.map('r').set('k', 1)",
     "refused query": TAKEN + "with fails: await cluster.map('r').get('k')",
     "rate exceeded": "for _ in 1, 2:\n"
