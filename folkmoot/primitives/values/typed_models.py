@@ -4,6 +4,7 @@ Pure: no I/O, no clock, no randomness.
 
 pydantic is never imported here: a program that has a model has already imported it. Models are
 stored in their JSON form and by field name, because input and output aliases can differ.
+Only a field that the stored data lacks is read by its alias (`typed_aliases.py`).
 """
 
 from __future__ import annotations
@@ -11,10 +12,14 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Set
+from dataclasses import is_dataclass
+from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
 import cattrs
+
+from folkmoot.primitives.values.typed_aliases import Aliases
 
 
 def is_model(kind: object) -> bool:
@@ -22,6 +27,12 @@ def is_model(kind: object) -> bool:
     main = sys.modules.get("pydantic.main")
     is_subclass = main is not None and main.BaseModel in getattr(kind, "__mro__", ())
     return is_subclass and hasattr(kind, "model_fields")
+
+
+def is_pydantic_dataclass(kind: object) -> bool:
+    """Return whether a type is a pydantic 2 dataclass. cattrs converts it like any dataclass."""
+    origin = get_origin(kind) or kind
+    return is_dataclass(origin) and "__pydantic_validator__" in vars(origin)
 
 
 def model_items(model: Any) -> dict[str, object]:
@@ -57,8 +68,30 @@ def _adapter(kind: object) -> Any:
 
 
 def _reader(kind: object) -> Callable[[object, object], object]:
-    validate = _adapter(kind).validate_json  # strict models accept a date as a string only in JSON
-    return lambda data, _: validate(json.dumps(data), by_alias=False, by_name=True)
+    adapter = _adapter(kind)
+
+    def validate(data: object, _: object) -> object:
+        # Strict models accept a date as a string only in JSON.
+        return adapter.validate_json(json.dumps(data), by_alias=False, by_name=True)
+
+    return with_aliases(kind, validate)
+
+
+def with_aliases(
+    kind: object, read: Callable[[object, object], object]
+) -> Callable[[object, object], object]:
+    """Wrap the decoding hook of a pydantic type, so that absent fields take their aliases."""
+
+    @cache  # on first use, because the type may refer to one that is not defined yet
+    def aliases() -> Aliases:
+        adapter = sys.modules["pydantic"].TypeAdapter(kind)
+        return Aliases(dict(adapter.core_schema))  # a deferred schema is a lazy mapping
+
+    def hook(data: object, _: object) -> object:
+        aliases().rename(data)
+        return read(data, kind)
+
+    return hook
 
 
 def _writer(kind: object) -> Callable[[object], object]:

@@ -51,7 +51,13 @@ from folkmoot.primitives.values.typed_fields import (
     is_compared,
     resolve_names,
 )
-from folkmoot.primitives.values.typed_models import is_model, model_items, register_models
+from folkmoot.primitives.values.typed_models import (
+    is_model,
+    is_pydantic_dataclass,
+    model_items,
+    register_models,
+    with_aliases,
+)
 
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
@@ -86,8 +92,9 @@ class Structure:
                 why = f"{wrong!r} names a type that its module does not define"
             where = f"field {field}: " if field else ""
             raise UsageError(
-                f"type={kind!r} cannot be stored: {where}{why}; use one that has (the page "
-                "on maps lists them), or a codec with encode and decode"
+                f"type={kind!r} cannot be stored: {where}{why}; use one that has (see "
+                "docs/primitives/serialization.md; pydantic's own types need a BaseModel), or a "
+                "codec with encode and decode"
             ) from error
 
     def take_apart(self, value: object) -> object:
@@ -367,6 +374,8 @@ def _need_containers(converter: cattrs.Converter) -> None:
             wrapped.discard(kind)
         if _has_number_keys(kind):
             structure = _read_number_keys(structure)
+        elif is_pydantic_dataclass(kind):
+            structure = with_aliases(kind, structure)
 
         def hook(data: object, _: object) -> object:
             if not isinstance(data, container):

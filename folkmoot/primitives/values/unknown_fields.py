@@ -13,8 +13,10 @@ from typing import Any
 def restore_unknown(stored: Any, new: Any, rewrite: Callable[[Any], Any]) -> Any:
     """Return `new` with the fields of `stored` that the caller's type does not declare.
 
-    `rewrite` converts data to that type and back, which drops exactly those fields. Raises
-    ValueError if they have no unambiguous place in `new`.
+    `rewrite` converts data to that type and back, which drops exactly those fields. It also
+    renames the keys of its argument that a field reads by an alias, so those count as known.
+
+    Raises ValueError if the fields have no unambiguous place in `new`.
     """
     merged = _merge(stored, rewrite(stored), new, "$")
     if merged != new and _canonical(rewrite(merged)) != _canonical(rewrite(new)):

@@ -1,0 +1,186 @@
+"""Finds the stored value of a renamed pydantic field under the field's validation alias.
+
+Pure: no I/O, no clock, no randomness.
+
+Models are stored by field name, so a stored name must win over an alias. pydantic has no such mode:
+it either ignores aliases or prefers them. The data is therefore renamed before pydantic validates
+it by name. The type's core schema guides this, because it has resolved generics, forward references
+and alias generators.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from folkmoot.primitives.values.typed_fields import ABSENT
+
+Schema = dict[str, Any]
+
+_RECORDS = ("model-fields", "dataclass-args", "typed-dict")
+_WRAPPED = ("schema", "json_schema", "lax_schema")
+"""The keys under which a schema, such as a default or a validator, has the schema that it wraps."""
+
+
+class Aliases:
+    """The validation aliases in a pydantic core schema, at any depth."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._schema = schema
+        self.definitions = {one["ref"]: one for one in schema.get("definitions", ())}
+        self._keys = {
+            path[0]
+            for one in _dicts_in(schema)
+            if one.get("type") in _RECORDS
+            for field in _fields_of(one).values()
+            for path in _paths_of(field, _fields_of(one))
+        }
+        self._validators: dict[int, Any] = {}
+
+    def rename(self, data: Any) -> None:
+        """Give each absent field the value that is stored under its alias.
+
+        This changes `data` in place, so that `modify(keep_unknown=True)` does not take the old name
+        for an unknown field, and write back a stale value under it.
+        """
+        if self._keys and any(not self._keys.isdisjoint(one) for one in _dicts_in(data)):
+            renamed = _Renaming(self).apply(self._schema, data, {}).data
+            if isinstance(data, list):
+                data[:] = renamed
+            elif renamed is not data:
+                data.clear()
+                data.update(renamed)
+
+    def accepts(self, member: Schema, data: object) -> bool:
+        """Return whether `data` is valid for one member of a union."""
+        if id(member) not in self._validators:
+            definitions = [*self.definitions.values()]
+            whole = {"type": "definitions", "schema": member, "definitions": definitions}
+            self._validators[id(member)] = sys.modules["pydantic_core"].SchemaValidator(whole)
+        validate = self._validators[id(member)].validate_json
+        try:
+            validate(json.dumps(data), by_alias=False, by_name=True)
+        except Exception:  # noqa: BLE001 - a user's validator has got another member's data
+            return False
+        return True
+
+
+class _Renamed(NamedTuple):
+    data: Any
+    unknown: int = 0
+    """The number of keys, at any depth, that no field reads."""
+
+
+class _Renaming:
+    """Builds a renamed copy of one stored value."""
+
+    def __init__(self, aliases: Aliases) -> None:
+        self._aliases = aliases
+        self._chosen: dict[tuple[int, int], _Renamed] = {}
+        """The results for unions. Without them, a recursive union would take exponential time."""
+
+    def apply(self, schema: Schema, data: Any, owner: Schema) -> _Renamed:
+        """Rename the fields of `data`. `owner` is the schema of the class that encloses it."""
+        kind, owner = schema.get("type"), schema if "cls" in schema else owner
+        if not isinstance(data, dict | list):
+            return _Renamed(data)
+        if kind == "definition-ref":
+            return self.apply(self._aliases.definitions[schema["schema_ref"]], data, owner)
+        if "choices" in schema:
+            if (key := (id(schema), id(data))) not in self._chosen:
+                self._chosen[key] = self._union(schema["choices"], data, owner)
+            return self._chosen[key]
+        if inner := next((schema[key] for key in _WRAPPED if key in schema), None):
+            return self.apply(inner, data, owner)
+        if isinstance(data, list):
+            schemas = {at: _element_schema(schema, at) for at in range(len(data))}
+            return self._parts(schemas, [*data], owner)
+        if kind in _RECORDS:
+            return self._record(_fields_of(schema), data, owner)
+        return self._parts(dict.fromkeys(data, schema.get("values_schema", {})), {**data}, owner)
+
+    def _parts(self, schemas: dict[Any, Schema], copy: Any, owner: Schema) -> _Renamed:
+        unknown = 0
+        for key, schema in schemas.items():
+            copy[key], count = self.apply(schema, copy[key], owner)
+            unknown += count
+        return _Renamed(copy, unknown)
+
+    def _record(self, fields: dict[str, Schema], data: dict[str, Any], owner: Schema) -> _Renamed:
+        copy, unread = {**data}, data.keys() - fields.keys()
+        for name, field in fields.items():
+            for path in _paths_of(field, fields):
+                if name not in copy and (value := _value_at(path, data)) is not ABSENT:
+                    copy[name] = value
+                    unread.discard(path[0])
+                    if path[0] not in fields and _drops_old_key(owner, path):
+                        copy.pop(path[0], None)
+        _, unknown = self._parts({key: fields[key] for key in copy if key in fields}, copy, owner)
+        return _Renamed(copy, unknown + len(unread))
+
+    def _union(self, choices: Any, data: Any, owner: Schema) -> _Renamed:
+        """Rename for the valid member that reads the most keys. Names win over aliases in a tie."""
+        listed = choices.values() if isinstance(choices, dict) else choices
+        members = [one[0] if isinstance(one, tuple) else one for one in listed]  # without labels
+        results = [(member, self.apply(member, data, owner)) for member in members]
+        valid = [result for member, result in results if self._aliases.accepts(member, result.data)]
+        return min(valid, key=lambda one: (one.unknown, one.data != data), default=_Renamed(data))
+
+
+def _drops_old_key(owner: Schema, path: list[Any]) -> bool:
+    """Return whether to remove a key that an alias has read.
+
+    If the class allows it, the key stays when the alias has read only a part of its value, or when
+    a `mode="before"` validator may expect it.
+    """
+    if owner.get("config", {}).get("extra_fields_behavior") == "forbid":
+        return True
+    return len(path) == 1 and owner.get("schema", {}).get("type") != "function-before"
+
+
+def _fields_of(record: Schema) -> dict[str, Schema]:
+    fields = record["fields"]
+    return fields if isinstance(fields, dict) else {one["name"]: one for one in fields}
+
+
+def _paths_of(field: Schema, fields: dict[str, Schema]) -> list[list[Any]]:
+    """Return a field's aliases as paths of keys and indexes, except for the names of `fields`."""
+    if not (alias := field.get("validation_alias")):
+        return []
+    path = [alias] if isinstance(alias, str) else alias
+    paths = path if isinstance(path[0], list) else [path]
+    return [one for one in paths if len(one) > 1 or one[0] not in fields]
+
+
+def _value_at(path: list[Any], data: Any) -> Any:
+    try:
+        for step in path:
+            data = ABSENT if isinstance(data, str) else data[step]
+    except (LookupError, TypeError):
+        return ABSENT
+    return data
+
+
+def _element_schema(schema: Schema, position: int) -> Any:
+    """Return the schema for one position of a list, set, tuple or named tuple."""
+    if schema.get("type") == "named-tuple":
+        items = schema["fields"]
+    elif schema.get("type") == "call":  # a named tuple in earlier versions of pydantic
+        items = schema["arguments_schema"].get("arguments_schema")
+    else:
+        items = schema.get("items_schema")
+    if not items:
+        return {}
+    return items[min(position, len(items) - 1)] if isinstance(items, list) else items
+
+
+def _dicts_in(whole: object) -> Iterator[dict[Any, Any]]:
+    waiting = [whole]
+    for one in waiting:
+        if isinstance(one, dict):
+            yield one
+            waiting += one.values()
+        elif isinstance(one, list | tuple):
+            waiting += one
