@@ -1,7 +1,8 @@
 """The executors of `concurrent.futures` at exit: their shutdown hooks, threads and pending calls.
 
 Python has no public interface for any of these, so this module reads CPython's private names.
-`tests/e2e/api/test_exit.py` checks them on the interpreter that runs it.
+Without those of the hooks or threads, it leaves the shutdown to Python, and jobs get their grace
+after the exit handlers. Without those of the calls, it treats every executor thread as busy.
 """
 
 # ruff: noqa: SLF001 - see above
@@ -19,6 +20,8 @@ from importlib import import_module
 from traceback import walk_stack
 from typing import Any
 
+from folkmoot.system.clocks import monotonic
+
 THREADS, PROCESSES = "concurrent.futures.thread", "concurrent.futures.process"
 
 
@@ -29,8 +32,9 @@ def intercept_shutdown(postpone: Callable[[], bool]) -> None:
     """
     # Each executor module registers its shutdown hook on import. That raises `RuntimeError` once
     # the main thread has ended.
-    with suppress(RuntimeError, ImportError):
+    with suppress(RuntimeError, ImportError, AttributeError):
         originals = [import_module(name)._python_exit for name in (THREADS, PROCESSES)]
+        owns(threading.main_thread())  # a missing name must fail here, and not during the exit
         hooks = vars(threading).get("_threading_atexits", [])
         for index, hook in enumerate(hooks):
             if _function_of(hook) in originals:
@@ -63,20 +67,34 @@ def _manages_processes(thread: threading.Thread) -> bool:
     return thread in sys.modules[PROCESSES]._threads_wakeups
 
 
-def wait_for_calls(threads: list[threading.Thread]) -> None:
-    """Wait for the calls that have been submitted to these executor threads so far.
+def wait_for_calls(threads: list[threading.Thread], deadline: float) -> list[threading.Thread]:
+    """Wait for the calls submitted to these executor threads so far. Return the late threads.
 
     Later calls do not count, because jobs that share an executor can keep it busy forever.
     """
+    late: set[threading.Thread] = set()
     # Wait for queued calls before running ones, so that a call cannot be missed as it moves from a
     # queue to a thread.
     for find in (_queued_calls, _running_calls):
-        for future in [future for thread in threads for future in find(thread)]:
-            with suppress(CancelledError):
-                future.exception()
+        try:
+            pending = [(thread, one) for thread in threads for one in find(thread)]
+        except (AttributeError, LookupError, TypeError):  # a private name has changed
+            pending = [(thread, thread) for thread in threads]
+        late |= {thread for thread, one in pending if not _ends_by(deadline, one)}
+    return [thread for thread in threads if thread in late]
 
 
-def _queued_calls(thread: Any) -> Iterator[Future[Any]]:
+def _ends_by(deadline: float, work: Future[Any] | threading.Thread) -> bool:
+    timeout_s = max(deadline - monotonic(), 0)
+    if isinstance(work, threading.Thread):
+        work.join(timeout_s)
+        return not work.is_alive()
+    with suppress(CancelledError, TimeoutError):
+        work.exception(timeout_s)
+    return work.done()
+
+
+def _queued_calls(thread: Any) -> Iterator[Future[Any] | threading.Thread]:
     if _manages_processes(thread):
         yield from (item.future for item in thread.pending_work_items.copy().values())
         return
@@ -89,7 +107,7 @@ def _queued_calls(thread: Any) -> Iterator[Future[Any]]:
             if (executor := attributes["_args"][0]()) is not None:
                 yield module.ThreadPoolExecutor.submit(executor, int)
                 return
-        thread.join()  # its executor was dropped or shut down, so it ends after the last call
+        yield thread  # its executor was dropped or shut down, so it ends after the last call
 
 
 def _running_calls(thread: Any) -> Iterator[Future[Any]]:

@@ -4,7 +4,7 @@ When the main thread ends, Python shuts executors down, waits for the non-daemon
 the exit handlers. Jobs need executors, often unknowingly, as in `async_to_sync`. So in a process
 that has workers, a non-daemon thread takes over the first of those steps:
 
-    1. It waits for the application's non-daemon threads, and for their executors' pending calls.
+    1. It waits for the application's non-daemon threads, and briefly for executors' pending calls.
     2. It pauses the workers, and waits for their running jobs.
     3. It shuts the executors down.
 
@@ -22,8 +22,9 @@ import threading
 from contextlib import suppress
 from functools import cache, partial
 
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError
-from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime import native, real_time
 from folkmoot.primitives.grants.drain import wait_while
 from folkmoot.primitives.messaging.worker_pool import Pool
 from folkmoot.sync import executors
@@ -32,6 +33,10 @@ from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.host import is_own_thread
 from folkmoot.sync.runtime.process import Process, this_process
 
+APPLICATION_WAIT_S = 10.0
+"""How long the exit waits for executor calls, which may end only when their executor shuts down.
+The application may live on in its threads, so after this time those are only named in a warning.
+"""
 RESUME_AFTER_PUT_S = 0.1
 """The delay before a paused worker resumes after an exit handler has enqueued a job for it. If the
 handlers finish sooner, the job does not start.
@@ -45,6 +50,15 @@ UNLIMITED_GRACE_S = 60.0
 job may itself be waiting for an exit handler.
 """
 
+_LATE_THREADS = (
+    "the main thread ended %g s ago, but workers and executors keep running until these threads "
+    "end: %s. To exit, stop them or create them with daemon=True. To keep running without this "
+    "warning, join them in the main thread"
+)
+_LATE_CALLS = (
+    "the exit has waited %g s for executor calls in %s, and now stops the workers. Python still "
+    "waits for those calls: if they need a worker, wait for them in the main thread"
+)
 _EXITING: set[Process] = set()
 """The processes that have started an `_Exit`. A forked child inherits its ancestors' entries."""
 
@@ -60,7 +74,7 @@ class _Exit:
         self._is_finished = False
 
     def start(self) -> None:
-        threading.Thread(target=self._run, name="folkmoot.sync grace", daemon=False).start()
+        native.thread_or_greenlet(self._run, "folkmoot.sync grace", daemon=False).start()
         atexit.register(self._end_process_pools)  # the last to be registered runs first
 
     def _run(self) -> None:
@@ -132,18 +146,42 @@ def _non_daemons() -> list[threading.Thread]:
     return [one for one in others if not one.daemon and one.is_alive()]
 
 
-def _wait_for_application() -> None:
-    def ordinary() -> list[threading.Thread]:
-        return [one for one in _non_daemons() if not (is_own_thread(one) or executors.owns(one))]
+def _application_threads() -> list[threading.Thread]:
+    return [one for one in _non_daemons() if not (is_own_thread(one) or executors.owns(one))]
 
+
+def _wait_for_application() -> None:
+    warn_at, left_s = real_time.monotonic() + APPLICATION_WAIT_S, APPLICATION_WAIT_S
     while True:
-        while found := ordinary():
-            # Use a timeout, since this may turn out to be an executor's thread: an executor
-            # registers a thread only after starting it.
-            found[0].join(0.5)
-        executors.wait_for_calls(list(filter(executors.owns, _non_daemons())))
-        if not ordinary():
+        warn_at = _wait_for_threads(warn_at)
+        if left_s > 0:
+            left_s = _wait_for_calls(left_s)
+        if not _application_threads():  # the calls may have started some
             return
+
+
+def _wait_for_calls(timeout_s: float) -> float:
+    """Wait for the executors' pending calls, and return the remaining time."""
+    deadline = real_time.monotonic() + timeout_s
+    if late := executors.wait_for_calls(list(filter(executors.owns, _non_daemons())), deadline):
+        loggers.general.warning(_LATE_CALLS, APPLICATION_WAIT_S, _names(late))
+    return deadline - real_time.monotonic()
+
+
+def _wait_for_threads(warn_at: float) -> float:
+    """Wait for the application's threads. Return when the warning is due: never, once logged."""
+    while found := _application_threads():
+        if real_time.monotonic() >= warn_at:
+            loggers.general.warning(_LATE_THREADS, APPLICATION_WAIT_S, _names(found))
+            warn_at = math.inf
+        # Use a timeout, since this may turn out to be an executor's thread: an executor registers a
+        # thread only after starting it.
+        found[0].join(0.5)
+    return warn_at
+
+
+def _names(threads: list[threading.Thread]) -> str:
+    return ", ".join(repr(one.name) for one in threads)
 
 
 def _pause_workers(unlimited_until: float) -> bool:

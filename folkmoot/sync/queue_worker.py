@@ -26,7 +26,6 @@ from folkmoot.sync.grants.functions import call_under, finished_answer
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.statement import unless_left, watched
-from folkmoot.system.interrupts import LOCK_WAIT_S
 
 
 def call_job(
@@ -183,8 +182,6 @@ class Worker(Background[Pool]):
 
 def _join(run: Run[Pool], timeout_s: float | None) -> bool:
     with run.loop.calls.waiting() as can_wait:
-        if can_wait and timeout_s is not None:
+        if can_wait:
             return run.finished.wait(timeout_s)
-        while can_wait and not run.finished.wait(LOCK_WAIT_S if LOCK_WAIT_S > 0 else None):
-            pass  # on Windows, Ctrl-C is noticed only between waits
     return run.finished.is_set()

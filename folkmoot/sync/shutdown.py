@@ -85,7 +85,7 @@ def _end_after_threads() -> None:
         _end()
 
     if others():
-        threading.Thread(target=wait_and_end, name="folkmoot.sync ends", daemon=False).start()
+        native.thread_or_greenlet(wait_and_end, "folkmoot.sync ends", daemon=False).start()
     else:
         _end()
 

@@ -72,12 +72,6 @@ def cancel_alarm(handler: Callable[..., object]) -> None:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-LOCK_WAIT_S = 0.2 if sys.platform == "win32" else -1
-"""The timeout for each attempt to acquire a thread lock. Windows handles Ctrl-C only between
-attempts. Elsewhere a signal interrupts the wait, so the value is -1, for no timeout.
-"""
-
-
 def is_from_signal(error: BaseException) -> bool:
     """Return whether this is Ctrl-C, or an exit that a signal handler has raised."""
     if isinstance(error, BaseExceptionGroup):

@@ -12,8 +12,10 @@ import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.runtime import native
 from folkmoot.system.processes import at_fork
 from folkmoot.system.unix_sockets import receive_descriptors, send_descriptor
 
@@ -53,8 +55,8 @@ class ForkLink:
 
     def _listen(self) -> None:
         if self._pair is not None and self._thread is None:
-            self._thread = threading.Thread(
-                target=self._serve, args=self._pair[:1], name="folkmoot.testing forks", daemon=True
+            self._thread = native.thread_or_greenlet(
+                partial(self._serve, self._pair[0]), "folkmoot.testing forks"
             )
             self._thread.start()
 

@@ -12,7 +12,6 @@ import ipaddress
 import math
 import socket
 import sys
-import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -22,6 +21,7 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.runtime import native
 from folkmoot.core.runtime.backend import running_backend
 
 REFRESH_S = 15.0
@@ -66,7 +66,7 @@ async def system_lookup(host: str) -> list[str]:
             call_soon(done.set)
 
     try:
-        threading.Thread(target=work, name="folkmoot.resolver", daemon=True).start()
+        native.thread_or_greenlet(work, "folkmoot.resolver").start()
     except RuntimeError:  # some Python versions start no thread once the main thread has returned
         work()
     await done.wait()

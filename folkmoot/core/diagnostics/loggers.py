@@ -5,6 +5,9 @@ by the event loop of `folkmoot.sync`, perhaps while the thread that waits for it
 """
 
 import logging
+from functools import partial
+
+from folkmoot.system.signal_masks import signal_mask
 
 general = logging.getLogger("folkmoot")
 client = logging.getLogger("folkmoot.client")
@@ -14,3 +17,13 @@ server = logging.getLogger("folkmoot.server")
 transport = logging.getLogger("folkmoot.transport")
 ALL = (general, client, gateway, progress, server, transport)
 event_loop = logging.getLogger("asyncio")
+
+
+def _call_handlers(logger: logging.Logger, record: logging.LogRecord) -> None:
+    """Run the handlers with the application's signal mask, whichever of our threads has logged."""
+    with signal_mask(is_blocked=False):
+        type(logger).callHandlers(logger, record)
+
+
+for _logger in ALL:
+    vars(_logger)["callHandlers"] = partial(_call_handlers, _logger)

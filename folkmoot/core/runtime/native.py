@@ -15,6 +15,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from folkmoot.system.signal_masks import without_signals
+
 __all__ = [
     "Lock",
     "SimpleQueue",
@@ -23,6 +25,7 @@ __all__ = [
     "gevent_patches",
     "new_thread",
     "original",
+    "thread_or_greenlet",
 ]
 
 
@@ -74,7 +77,15 @@ class RawThread:
 
 
 def new_thread(target: Callable[[], object], name: str) -> threading.Thread | RawThread:
-    """Create a daemon thread without starting it."""
+    """Create a daemon thread that leaves signals to the application, without starting it."""
     if gevent_patches("_thread"):
-        return RawThread(target)
-    return threading.Thread(target=target, name=name, daemon=True)
+        return RawThread(without_signals(target))
+    return thread_or_greenlet(target, name)
+
+
+def thread_or_greenlet(
+    target: Callable[[], object], name: str, *, daemon: bool = True
+) -> threading.Thread:
+    """Like `new_thread`, but gevent may make it a greenlet, which has no signal mask of its own."""
+    run = target if gevent_patches("_thread") else without_signals(target)
+    return threading.Thread(target=run, name=name, daemon=daemon)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import json
 import queue
-import threading
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,6 +23,7 @@ from folkmoot.core.config import AuditConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.audit import BULK_DELETION, Audited
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.runtime import native
 from folkmoot.system.ownership import open_inheriting
 
 log = loggers.server
@@ -77,7 +77,7 @@ class AuditTrail:
             raise ConfigError(
                 f"audit.directory is {config.directory}, which cannot be written: {error.strerror}"
             ) from error
-        self._thread = threading.Thread(target=self._run, name="folkmoot.audit", daemon=True)
+        self._thread = native.thread_or_greenlet(self._run, "folkmoot.audit")
         self._thread.start()
 
     def add(self, record: Audited) -> None:

@@ -19,10 +19,9 @@ from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.runtime.blocks import Block
-from folkmoot.sync.runtime.host import Caller, Gate
+from folkmoot.sync.runtime.host import Caller, pass_gate
 from folkmoot.sync.runtime.loop_thread import LoopThread, ended_error
 from folkmoot.sync.runtime.process import this_process
-from folkmoot.system.interrupts import LOCK_WAIT_S
 
 R = TypeVar("R")
 
@@ -31,14 +30,6 @@ _UNDO_TIMEOUT_S = 0.5
 
 The wait is limited because the undo may be waiting for an unreachable server.
 """
-
-
-def pass_gate(gate: Gate) -> None:
-    """Block until the event loop releases `gate`. On Windows, wake periodically to notice
-    Ctrl-C.
-    """
-    while not gate.acquire(timeout=LOCK_WAIT_S):
-        pass
 
 
 class Call(Generic[R]):

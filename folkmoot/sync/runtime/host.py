@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import selectors
 import sys
 import threading
@@ -10,6 +11,14 @@ from functools import partial
 from typing import Any, Protocol
 
 from folkmoot.core.runtime import native
+from folkmoot.system.clocks import monotonic
+from folkmoot.system.signal_masks import signal_mask
+
+SIGNAL_CHECK_S = 0.2
+"""How often a waiting main thread wakes, so that Python can run its signal handlers. A signal does
+not interrupt the wait if another thread took it, nor ever on Windows.
+"""
+_WAIT_MAX_S = 3600.0
 
 
 class Gate(Protocol):
@@ -30,6 +39,20 @@ class Gate(Protocol):
 
     def locked(self) -> bool:
         """Return whether a wait would block."""
+
+
+def pass_gate(gate: Gate, timeout_s: float = math.inf) -> None:
+    """Wait until `gate` is released, or for `timeout_s`, without delaying the program's signals."""
+    if gate.acquire(timeout=min(timeout_s, SIGNAL_CHECK_S)):
+        return
+    deadline = monotonic() + timeout_s - SIGNAL_CHECK_S
+    is_main = threading.current_thread() is threading.main_thread()
+    step_s = SIGNAL_CHECK_S if is_main else _WAIT_MAX_S
+    # An idle thread of a worker or callback runs none of the application's code.
+    with signal_mask(is_blocked=True):
+        while (left_s := deadline - monotonic()) > 0:
+            if gate.acquire(timeout=min(left_s, step_s)):
+                return
 
 
 class Caller:
@@ -114,7 +137,8 @@ class Host:
     def starter(self, function: Callable[[], object], name: str) -> Callable[[], object]:
         """Return a function that any thread can call to run `function` in a new daemon thread.
 
-        The returned function returns False if the system refuses to start a thread.
+        The thread has the application's signal mask. The returned function returns False if the
+        system refuses to start a thread.
         """
         return partial(_start_thread, function, name)
 
@@ -135,8 +159,12 @@ def is_own_thread(thread: threading.Thread) -> bool:
 
 
 def _start_thread(function: Callable[[], object], name: str) -> bool:
+    def run() -> None:
+        with signal_mask(is_blocked=False):
+            function()
+
     try:
-        native.new_thread(function, name).start()
+        native.new_thread(run, name).start()
     except RuntimeError:  # a limit has been reached, or the interpreter is exiting
         return False
     return True

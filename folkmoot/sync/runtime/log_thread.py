@@ -17,6 +17,7 @@ from functools import partial
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
 from folkmoot.sync.runtime.host import Gate, Host
+from folkmoot.system.signal_masks import signal_mask
 
 WAITING_MAX = 10_000
 """The most log records that can be queued for the handlers. Further records are dropped."""
@@ -162,7 +163,8 @@ def forward_logs(host: Host, is_in_loop: Callable[[], bool]) -> LogForwarder:
 
 def _handle(record: logging.LogRecord) -> None:
     try:
-        logging.getLogger(record.name).handle(record)
+        with signal_mask(is_blocked=False):
+            logging.getLogger(record.name).handle(record)
     except (Exception, SystemExit):  # noqa: BLE001
         # A failing handler or filter must not stop later records.
         logging.Handler().handleError(record)

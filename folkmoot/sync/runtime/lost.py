@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING
 from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
 from folkmoot.core.runtime import native
-from folkmoot.sync.runtime.host import Gate, Host
+from folkmoot.sync.runtime.host import Gate, Host, pass_gate
 from folkmoot.sync.runtime.process import this_process
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class Lost(Event):
             # Register before testing the flag, so that a concurrent `set()` cannot be missed.
             self._gates.add(gate)
             if not self.is_set():
-                gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
+                pass_gate(gate, math.inf if timeout is None else max(timeout, 0))
         finally:
             self._gates.discard(gate)
         return self.is_set()

@@ -29,8 +29,8 @@ from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.primitives.values.interruption import SafeThread
 from folkmoot.sync.runtime.blocks import update_request
-from folkmoot.sync.runtime.call import Call, pass_gate, present_call
-from folkmoot.sync.runtime.host import Caller, Host
+from folkmoot.sync.runtime.call import Call, present_call
+from folkmoot.sync.runtime.host import Caller, Host, pass_gate
 from folkmoot.sync.runtime.host_detection import detect_host
 from folkmoot.sync.runtime.process import this_caller, this_process
 

@@ -219,6 +219,50 @@ def test_jobs_at_exit(store, name):
     assert (len(queue.next(5)), queue.running(), queue.delayed()) == (left, [], [])
 
 
+WAITING = """
+import logging
+folkmoot.sync.grace.APPLICATION_WAIT_S = 0.3
+warned = threading.Event()
+logging.getLogger("folkmoot").addHandler(handler := logging.Handler())
+handler.emit = lambda record: (print(record.getMessage()), warned.set())
+pool = futures.ThreadPoolExecutor(1, "slow")
+"""
+# The executors' calls end only once a job's grace has begun. The thread still needs its worker.
+SLOW_EXITS = {
+    "running call": "pool.submit(done.wait)",
+    "queued call": "pool.submit(done.wait), pool.submit(int)",
+    "call of a dropped executor": "pool.submit(done.wait), pool.submit(int); del pool",
+    "call that cannot be inspected": "pool.submit(done.wait); del futures.thread._WorkItem",
+    "thread": """
+        def live_on():
+            warned.wait(), time.sleep(1.2)
+            assert not done.is_set()
+        threading.Thread(target=live_on, name="slow_0").start()
+        """,
+}
+
+
+@pytest.mark.parametrize("name", SLOW_EXITS)
+def test_a_delayed_exit_names_the_thread_in_one_warning(store, name):
+    text = f"{PRELUDE}{WAITING}{dedent(SLOW_EXITS[name])}\nin_grace(lambda job: done.set())"
+    output, errors = run(store[0], f"slow {name}", text)
+    [warning] = output.splitlines()
+    assert "'slow_0'" in warning
+    assert not errors
+
+
+@pytest.mark.parametrize("name", ["thread._python_exit", "process._threads_wakeups"])
+def test_a_job_gets_its_grace_without_a_private_name_of_the_executors(store, name):
+    text = f"""
+        import concurrent.futures.process, concurrent.futures.thread
+        hidden = futures.{name}
+        del futures.{name}
+        in_grace(lambda job: print("ok"))
+        futures.{name} = hidden  # Python's own shutdown needs it
+        """
+    assert run(store[0], name, PRELUDE + dedent(text)) == ("ok\n", "")
+
+
 @pytest.mark.parametrize(("call", "retried"), [("signal.raise_signal, 15", 1), ("sys.exit", 0)])
 def test_a_job_is_retried_if_a_signal_ends_its_call_in_a_process_pool(store, call, retried):
     text = f"""
