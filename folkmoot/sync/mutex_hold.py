@@ -93,7 +93,7 @@ class Hold:
                     "thread %r has waited over %g s for the mutex %r, which thread %r of this "
                     "process acquired. Only release() or a restart ends the wait; breaking the "
                     "lock does not",
-                    *(threading.current_thread().name, LONG_WAIT_S, name, hold.owner.thread.name),
+                    *(threading.current_thread().name, LONG_WAIT_S, name, hold.owner.name),
                 )
         return False
 

@@ -95,7 +95,7 @@ class _GreenCaller(Caller):
     @property
     def silent_exit(self) -> type[BaseException]:
         # A patched `Thread` swallows SystemExit. A plain greenlet passes it to the main greenlet.
-        is_dummy = isinstance(self.thread, threading._DummyThread)  # noqa: SLF001 - no public name
+        is_dummy = isinstance(self.thread(), threading._DummyThread)  # noqa: SLF001 - no public name
         is_thread = self._is_root or (native.gevent_patches("threading") and not is_dummy)
         return SystemExit if is_thread else _gevent.GreenletExit
 

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
+from weakref import ref
 
 from folkmoot.core.runtime import native
 from folkmoot.system.clocks import monotonic
@@ -58,10 +59,13 @@ def pass_gate(gate: Gate, timeout_s: float = math.inf) -> None:
 class Caller:
     """A thread that calls into the event loop."""
 
-    __slots__ = ("__weakref__", "abandoned", "stops", "thread")
+    __slots__ = ("__weakref__", "abandoned", "name", "stops", "thread")
 
     def __init__(self) -> None:
-        self.thread = threading.current_thread()
+        current = threading.current_thread()
+        self.name = current.name
+        self.thread = ref(current)
+        """A weak reference: since Python 3.14, a finished thread keeps its context variables."""
         self.abandoned: Any = None
         """If the caller's last call was interrupted, an `asyncio.Event` that is set once that call
         has been undone. The next call waits briefly for it. Only the event loop uses this field.
@@ -76,13 +80,13 @@ class Caller:
         `Thread.is_alive()` can wrongly return False after a signal has interrupted `join()`.
         """
         if self.is_main:  # `threading.enumerate()` lists the main thread even after it has ended
-            return self.thread.is_alive()
-        return self.thread in threading.enumerate()
+            return threading.main_thread().is_alive()
+        return self.thread() in threading.enumerate()
 
     @property
     def is_main(self) -> bool:
         """Whether this caller is the main thread."""
-        return self.thread is threading.main_thread()
+        return self.thread() is threading.main_thread()
 
     @property
     def silent_exit(self) -> type[BaseException]:
