@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import given, settings, strategies
 
 from folkmoot.cli.local import ports
 from folkmoot.system.interrupts import available_signals
@@ -72,6 +72,9 @@ def pytest_runtestloop() -> Generator[None, object, object]:
     collection. Such a run also unfreezes the heap when it ends, so that call is disabled here.
     Young objects are collected less often than by default, as most of them end with their test.
     """
+    # Hypothesis registers its generator on first use, and warns if the collector finds no referrer.
+    # Since Python 3.14, that referrer is among the objects that are about to be hidden.
+    given(strategies.none())(lambda _: None)()
     gc.set_threshold(20_000)
     gc.collect()
     gc.freeze()

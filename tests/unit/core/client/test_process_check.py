@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import signal
-import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -24,15 +23,16 @@ import folkmoot
 from folkmoot import ConnectionState, UsageError
 from folkmoot.core.storage.disk.files import DirectoryFiles
 
+# Forking a process that has threads is the subject of these tests.
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+
 HANGS_AFTER_S = 10
 
 
 def in_child(act: Callable[[], Any]) -> str:
     """What `act` comes to in a fork of this process."""
     reader, writer = os.pipe()
-    with warnings.catch_warnings():  # from 3.12 on, of a fork beside threads: what is tested here
-        warnings.simplefilter("ignore", DeprecationWarning)
-        pid = os.fork()
+    pid = os.fork()
     if pid == 0:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(HANGS_AFTER_S)
