@@ -37,6 +37,7 @@ LONG := -n 3 --timeout 120 --durations 25 --suite long $(SHARD:%=--shard %)
 MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
 	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
 REQUIREMENTS := pyproject.toml constraints.txt
+OPTIONAL_IN_TESTS := numpy
 INSTALL := $(BIN)/python -m tools.install
 RESOLVE := $(BIN)/uv pip compile --quiet --no-header --no-annotate
 
@@ -70,6 +71,10 @@ test-sim: $(STAMP) ## run only the long suite's simulations, at the lowest prior
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
+
+.PHONY: test-pythons
+test-pythons: $(TEST) ## run `make demo test` in a fresh clone on each supported Python
+	$(BIN)/python -m tools.pythons
 
 .PHONY: test-windows test-macos test-portable
 test-windows: ## run the quick tests that apply to Windows, under Wine
@@ -161,6 +166,7 @@ setup: $(STAMP) ## create or update the virtual environment
 
 constraints: | $(BIN)/uv ## pin new dependencies in constraints.txt; ARGS=--upgrade refreshes all
 	$(RESOLVE) --universal --python-version 3.11 --all-extras pyproject.toml -o constraints.txt $(ARGS)
+	$(BIN)/python -m tools.pythons --wheels
 
 clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build dist .hypothesis .mypy_cache .pytest_cache .ruff_cache
@@ -179,22 +185,26 @@ $(BIN)/python:
 $(BIN)/uv: | $(BIN)/python
 	@$(INSTALL) uv
 
-# uvloop (the extra `fast`) is compiled where there is no wheel for the platform, which can fail.
-WITHOUT_UVLOOP := echo "Trying again without uvloop, which is optional ..."; $(INSTALL)
+# Optional packages are never compiled, which takes minutes and needs a compiler.
+IF_WHEEL = for name in $1; do $(INSTALL) --only-binary $$name $$name >/dev/null 2>&1 || \
+	echo "No wheel of $$name could be installed for this Python. It is optional: continuing without it."; done
 
 $(RUN): $(REQUIREMENTS) | $(BIN)/python
 	@echo "Installing folkmoot into $(VENV) ..."
-	@$(INSTALL) -e '.[fast]' || { $(WITHOUT_UVLOOP) -e .; }
+	@$(INSTALL) -e .
+	@$(call IF_WHEEL,uvloop)
 	@touch $@
 
 $(TEST): $(REQUIREMENTS) | $(BIN)/python
 	@echo "Installing folkmoot and the tools for the quick suite into $(VENV) ..."
-	@$(INSTALL) -e '.[fast]' --group test || { $(WITHOUT_UVLOOP) -e . --group test; }
+	@$(INSTALL) -e . --group test
+	@$(call IF_WHEEL,uvloop $(OPTIONAL_IN_TESTS))
 	@touch $(RUN) $@
 
 $(STAMP): $(REQUIREMENTS) | $(BIN)/python
 	@echo "Installing folkmoot and the tools for its development into $(VENV) ..."
-	@$(INSTALL) -e '.[dev,fast]' || { $(WITHOUT_UVLOOP) -e '.[dev]'; }
+	@$(INSTALL) -e '.[dev]'
+	@$(call IF_WHEEL,uvloop)
 	@touch $(RUN) $(TEST) $@
 
 # Compiled from source, and needed only by the long suite. It links to one build of Python, so a
@@ -213,6 +223,7 @@ $(LOWEST)/.stamp: $(REQUIREMENTS) tools/lowest_versions.py | $(TEST)
 	@$(BIN)/python -m venv --clear --without-pip $(LOWEST)
 	@cp constraints.txt $(LOWEST)/requirements.txt
 	$(BIN)/python -m tools.lowest_versions > $(LOWEST)/bounds.txt
+	@printf '%s\n' $(OPTIONAL_IN_TESTS) >> $(LOWEST)/bounds.txt
 	$(RESOLVE) -p $(LOWEST) --group test $(LOWEST)/bounds.txt -o $(LOWEST)/requirements.txt
 	$(BIN)/uv pip install --quiet -p $(LOWEST) -r $(LOWEST)/requirements.txt -e .
 	@touch $@

@@ -19,7 +19,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Callable
@@ -29,6 +28,7 @@ from typing import Any
 
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.version import __version__
+from tools.pythons import installed, supported
 
 ROOT = Path(__file__).parents[1]
 DIST = ROOT / "dist"
@@ -183,27 +183,6 @@ STEPS: dict[str, Callable[[Installation], None]] = {
 }
 
 
-def supported() -> list[str]:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    return re.findall(r"Python :: (3\.\d+)", "\n".join(project["classifiers"]))
-
-
-def pythons(versions: list[str]) -> dict[str, str]:
-    """Return an interpreter for each version that is found, such as 3.12.1."""
-    found = {}
-    named = os.environ.get("PYTHONS", "").split()
-    for name in [*(f"python{version}" for version in versions), *named]:
-        try:
-            asked = "import platform, sys; print(platform.python_version(), sys.executable)"
-            version, path = run(name, "-c", asked, cwd=ROOT).split(maxsplit=1)
-        except (Failed, OSError):  # also a shim of pyenv with nothing behind it
-            if name in named:
-                sys.exit(f"PYTHONS names {name}, which does not run")
-        else:
-            found[version] = path
-    return found
-
-
 def build() -> dict[str, str]:
     """Return the URLs to install. The wheel is built from the sdist, to expose missing files."""
     shutil.rmtree(DIST, ignore_errors=True)
@@ -264,7 +243,7 @@ def main() -> int:
     if sys.argv[1:] == ["--quick"]:
         return quick()
     versions = sys.argv[1:] or supported()
-    found, packages = pythons(versions), build()
+    found, packages = installed(versions), build()
     print(f"| Python | package | {' | '.join(STEPS)} |\n{'|---' * (len(STEPS) + 2)}|")
     has_failed = False
     for version, python in sorted(found.items()):

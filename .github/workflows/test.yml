@@ -22,6 +22,10 @@ jobs:
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
         python: ["3.11", "3.15"] # the oldest and newest in pyproject.toml
+        include:
+          - { os: ubuntu-latest, python: "3.12" }
+          - { os: ubuntu-latest, python: "3.13" }
+          - { os: ubuntu-latest, python: "3.14" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,7 +37,7 @@ jobs:
           allow-prereleases: true
           cache: pip
       - if: runner.os == 'Linux'
-        run: make test PYTHON=python
+        run: make demo test PYTHON=python
       - if: runner.os != 'Linux'
         shell: bash
         run: |

@@ -5,11 +5,13 @@ import subprocess
 import sys
 import tomllib
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tools.install import CONSTRAINTS
 from tools.lowest_versions import constraints
+from tools.pythons import of_quarter, supported
 
 PYPROJECT = tomllib.loads(CONSTRAINTS.with_name("pyproject.toml").read_text("utf-8"))
 EXTRAS = PYPROJECT["project"]["optional-dependencies"]
@@ -47,3 +49,9 @@ with folkmoot.sync.open("memory://") as cluster, cluster.lock("a"):
     print(sorted({"cryptography", "cronsim"} & sys.modules.keys()))
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"
+
+
+@pytest.mark.parametrize("current", supported())
+def test_each_quarter_of_ci_runs_one_of_the_other_pythons(current):
+    chosen = [of_quarter(quarter, current) for quarter in (1, 2, 3, 4)]
+    assert chosen == [[one] for one in supported() if one != current]

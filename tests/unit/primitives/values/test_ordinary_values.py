@@ -6,7 +6,6 @@ from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
-import numpy as np
 import pytest
 from pydantic import BaseModel, Field, RootModel, SecretStr, computed_field
 
@@ -15,6 +14,8 @@ from folkmoot import DecodeError, UsageError
 from folkmoot.primitives.coordination.group import _weight
 from folkmoot.primitives.values.encoding import Values
 from folkmoot.transport.codec import pack
+
+np = pytest.importorskip("numpy")
 
 T = TypeVar("T")
 Color = enum.Enum("Color", {"RED": "red", "PATH": "/red"}, type=str)
