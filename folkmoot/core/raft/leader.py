@@ -180,6 +180,7 @@ class LeaderState:
         # A new round lets the leader ignore replies from a peer's earlier membership (bug B14).
         self._rounds.start(self._state.now)
         self._replication.members_changed()
+        self._confirm_reads()  # a leader that is now the sole voter may get no further replies
         return batch
 
     def _continue_membership_change(self) -> None:
