@@ -195,7 +195,7 @@ def counted_calls() -> Iterator[list[int]]:
 
 
 @pytest.mark.parametrize("row", sizes.ROWS)
-def test_what_one_operation_does_does_not_grow_with_the_state(row: str) -> None:
+def test_the_work_of_one_operation_does_not_grow_with_the_state(row: str) -> None:
     make, most = sizes.ROWS[row]
     calls = []
     for size in (min(100, most // 2), min(2000, most)):

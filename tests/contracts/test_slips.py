@@ -135,7 +135,7 @@ async def test_threads_are_told_in_their_own_words() -> None:
         assert [(slip, answers[slip]) for slip, form in THREADS if form not in answers[slip]] == []
 
 
-async def test_whoever_errs_is_told_what_to_write() -> None:
+async def test_errors_for_common_mistakes_show_the_correct_call() -> None:
     async with folkmoot.open("memory://") as cluster:
         await cluster.wait_ready()
         session = cluster.client.session_id
@@ -162,7 +162,7 @@ async def test_a_map_is_true_though_it_has_no_length() -> None:
         assert bool(cluster.map("m")) is True
 
 
-def test_what_goes_wrong_inside_of_a_function_is_not_explained_away() -> None:
+def test_usage_hints_leave_unrelated_errors_unchanged() -> None:
     @instead({})
     class Thing:
         def make(self, *, size: Any) -> Any:
@@ -176,7 +176,7 @@ def test_what_goes_wrong_inside_of_a_function_is_not_explained_away() -> None:
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_what_another_task_leaves_says_who_does_such_things() -> None:
+async def test_leaving_a_block_in_another_task_names_pytest_asyncio_as_a_cause() -> None:
     """Reproduces fixtures of pytest-asyncio that ended with a cancel scope that nobody had made."""
     cluster = folkmoot.open("memory://")
     await asyncio.create_task(cluster.__aenter__())

@@ -106,7 +106,7 @@ async def states(patch, kept):
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case[0])
-async def test_it_warns_once_and_is_documented(case, caplog, monkeypatch, tmp_path):
+async def test_an_ignored_option_warns_once_and_is_documented(case, caplog, monkeypatch, tmp_path):
     rule, manual, program, applied, not_applied = case
     monkeypatch.setattr(unapplied, "_logged", {})
     code = compile(program, rule, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

@@ -190,7 +190,7 @@ def test_a_fault_is_found(module: str, source: str) -> None:
         ("folkmoot.transport.codec", "from folkmoot.core.errors import RemoteProtocolError"),
     ],
 )
-def test_what_is_allowed_is_not_refused(module: str, source: str) -> None:
+def test_the_layering_check_accepts_permitted_imports(module: str, source: str) -> None:
     assert faults(module, source) == []
 
 

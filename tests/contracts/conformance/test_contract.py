@@ -31,7 +31,9 @@ async def waiting(cluster: Any, kind: str) -> int:
 
 
 @each
-async def test_it_does_what_its_users_rely_on(kind: str, cluster: Any, join: Join) -> None:
+async def test_each_primitive_supports_its_typical_use_by_two_clients(
+    kind: str, cluster: Any, join: Join
+) -> None:
     use = TABLES[kind].use
     assert use is not None, f"tests/support/tables/{kind}.py has no `use`"
     async with join() as other:

@@ -35,7 +35,7 @@ async def test_a_map_keeps_typed_values(cluster: Any) -> None:
     assert await users.size() == 0
 
 
-async def test_what_a_map_refuses(cluster: Any) -> None:
+async def test_invalid_map_calls_raise_and_change_nothing(cluster: Any) -> None:
     plain = cluster.map("m")
     await plain.set("k", 1)
     with pytest.raises(folkmoot.ConditionFailed):

@@ -184,7 +184,9 @@ async def test_release_gives_back_nothing_of_another_task(cluster: Any) -> None:
         held.check()
 
 
-async def test_who_waits_for_a_lock_gets_it(cluster: Any, join: Join) -> None:
+async def test_a_waiter_gets_the_released_lock_with_a_higher_token(
+    cluster: Any, join: Join
+) -> None:
     async def wait() -> None:
         async with join() as other, other.lock("l") as later:
             assert later.token > held.token

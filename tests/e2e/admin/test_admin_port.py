@@ -81,7 +81,7 @@ async def test_silent_connections_give_way(
             await silent[0].receive()
 
 
-async def test_it_is_live_while_it_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_recovering_server_is_live_but_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     node = node_at()
 
     async def recover(*_: object) -> None:

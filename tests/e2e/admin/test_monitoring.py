@@ -56,7 +56,9 @@ def get(cluster: LocalCluster, path: str, name: str = "", token: str = "") -> tu
         return answer.status, answer.read().decode()
 
 
-def test_who_is_told_what(cluster: LocalCluster) -> None:
+def test_monitoring_routes_enforce_access_rules_even_without_a_leader(
+    cluster: LocalCluster,
+) -> None:
     token = run(cluster.url, "token issue prometheus").strip()
     run(cluster.url, "set wages k v")
     until(lambda: get(cluster, "/health/ready")[0], 200)

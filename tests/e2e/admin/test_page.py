@@ -17,7 +17,9 @@ __all__ = ["scene"]  # fixtures
 pytestmark = [pytest.mark.timeout(180), needs_chromium]
 
 
-def test_who_holds_a_lock_and_why_the_last_one_lost_it(scene: Scene, rewrite: bool) -> None:
+def test_the_console_shows_a_locks_holder_waiters_and_last_loss(
+    scene: Scene, rewrite: bool
+) -> None:
     page = scene.page
     first = scene.hold("billing@web-1", "lock invoices/nightly")
     scene.hold("billing@web-2", "lock invoices/nightly", "Waiters")

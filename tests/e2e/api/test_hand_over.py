@@ -121,7 +121,7 @@ async def holding(
         await held.wait()
 
 
-async def test_what_nobody_asks_for_is_free_after_its_time() -> None:
+async def test_an_inherited_lock_that_is_never_acquired_is_released_in_time() -> None:
     async with clusters() as (old, new, rival), anyio.create_task_group() as tasks:
         await holding(old, tasks, "nightly")
         assert await new.take_over(await leave(old), within=0.1) == ["nightly"]
@@ -129,7 +129,7 @@ async def test_what_nobody_asks_for_is_free_after_its_time() -> None:
             pass
 
 
-async def test_what_nobody_takes_over_is_free_after_its_time() -> None:
+async def test_an_offered_lock_is_released_when_the_offer_expires() -> None:
     async with clusters(2) as (old, rival), anyio.create_task_group() as tasks:
         await holding(old, tasks, "nightly")
         await leave(old, within=0.1)
@@ -153,7 +153,7 @@ async def test_a_task_that_waits_already_has_it_when_it_is_taken_over() -> None:
         tasks.cancel_scope.cancel()
 
 
-async def test_what_was_taken_over_can_be_handed_on_before_anybody_has_asked_for_it() -> None:
+async def test_an_inherited_lock_can_be_handed_over_again_before_it_is_acquired() -> None:
     async with clusters() as (old, new, newest), anyio.create_task_group() as tasks:
         await holding(old, tasks, "nightly")
         assert await new.take_over(await leave(old)) == ["nightly"]
@@ -162,7 +162,7 @@ async def test_what_was_taken_over_can_be_handed_on_before_anybody_has_asked_for
             pass
 
 
-async def test_what_cannot_be_handed_over_is_given_back_at_once() -> None:
+async def test_a_hand_over_releases_jobs_waits_and_partly_acquired_locks() -> None:
     """A job, what is still waited for, and half of several locks."""
     async with clusters(2) as (old, other), anyio.create_task_group() as tasks:
         await old.queue("jobs", retry_delay=60).put("a job")
@@ -312,7 +312,7 @@ def test_an_offer_lasts_ten_minutes_at_most() -> None:
     assert session.timeout_ms == 600_000
 
 
-async def test_who_waited_is_told_when_nothing_is_handed_over() -> None:
+async def test_waiters_get_unavailable_when_a_hand_over_fails() -> None:
     async with clusters(2) as (old, rival), anyio.create_task_group() as tasks:
         held, told = anyio.Event(), anyio.Event()
 

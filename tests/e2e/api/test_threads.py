@@ -349,7 +349,7 @@ def test_a_fork_has_a_session_of_its_own(cluster: folkmoot.sync.Cluster, url: st
     cluster.lock("parent's").acquire_nowait().release()
 
 
-def test_so_has_a_fork_of_which_python_was_not_told(url: str) -> None:
+def test_a_fork_from_c_code_gets_its_own_session(url: str) -> None:
     """Reproduces workers of uWSGI, whose calls went to a thread that they did not have."""
     text = """
         import ctypes, time
@@ -558,7 +558,7 @@ def test_a_child_of_multiprocessing_ends_after_its_threads(
     cluster.lock("child's").acquire_nowait().release()
 
 
-def test_what_runs_at_exit_has_its_cluster_whatever_is_imported(url: str) -> None:
+def test_exit_handlers_can_use_the_cluster_after_multiprocessing_is_imported(url: str) -> None:
     """Reproduces multiprocessing's own `atexit` function, which closed all sessions first."""
     text = """
         import atexit

@@ -47,7 +47,7 @@ def test_the_manifests_fit_the_schema_of_kubernetes() -> None:
     assert (code, said.count(" passed ")) == (0, len(files.MANIFESTS)), said
 
 
-def test_what_only_kubernetes_itself_would_notice() -> None:
+def test_the_kubernetes_manifests_are_consistent_with_each_other_and_the_image() -> None:
     template = files.SERVERS["template"]
     members = files.MANIFESTS["Service", files.SERVERS["serviceName"]]["spec"]
     clients = files.MANIFESTS["Service", "folkmoot"]["spec"]
@@ -63,7 +63,7 @@ def test_what_only_kubernetes_itself_would_notice() -> None:
     assert {"name": "FOLKMOOT_TLS_DIRECTORY", "value": mounts["tls"]} in container["env"]
 
 
-def test_nobody_is_killed_while_handing_over() -> None:
+def test_each_deployment_allows_a_server_enough_time_to_stop() -> None:
     unit = (files.DEPLOY / "systemd/folkmoot.service").read_text()
     for grace_s in (
         re.findall(r"TimeoutStopSec=(\d+)", unit)[0],

@@ -61,7 +61,7 @@ def test_a_change_is_applied_though_its_output_fails(outcome: Outcome, lines: st
         assert outcome(line) == CHANGED, line
 
 
-def test_so_is_what_takes_something_from_another_client(outcome: Outcome, url: str) -> None:
+def test_unlock_and_session_end_count_as_changes(outcome: Outcome, url: str) -> None:
     with folkmoot.sync.open(url) as other:
         other.lock("held").acquire()
         holder = other.lock("held").describe().holder

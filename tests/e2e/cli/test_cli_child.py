@@ -46,7 +46,7 @@ async def wait_for(path: Path) -> str:
 @pytest.mark.parametrize(
     ("script", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137), ("exit $TOLD", 7)]
 )
-async def test_its_exit_code_is_ours(script: str, code: int) -> None:
+async def test_the_childs_exit_code_is_returned(script: str, code: int) -> None:
     assert await run(script) == code
 
 
@@ -133,7 +133,7 @@ async def test_one_that_does_not_obey_a_signal_to_end_is_killed(tmp_path: Path) 
     assert signals.told_to_end
 
 
-async def test_what_nohup_ignores_is_ignored() -> None:
+async def test_a_signal_that_nohup_ignores_stays_ignored() -> None:
     """Else a lock that was taken in the background would go with the terminal."""
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     got: list[int] = []
@@ -188,7 +188,7 @@ async def test_nothing_of_its_group_outlives_it(tmp_path: Path, ending: str) -> 
     await until(lambda: not is_running(int(pid.read_text())))
 
 
-async def test_what_it_leaves_behind_has_time_to_finish(tmp_path: Path) -> None:
+async def test_a_childs_background_processes_get_time_to_finish(tmp_path: Path) -> None:
     await run(f"(sleep 0.2; echo done > {tmp_path}/late) &")
     assert (tmp_path / "late").read_text() == "done\n"
 
@@ -230,7 +230,7 @@ async def test_a_daemon_is_let_go(tmp_path: Path) -> None:
 
 
 @on_linux
-async def test_its_orphans_are_reaped_while_it_runs(tmp_path: Path) -> None:
+async def test_orphans_are_reaped_while_the_child_runs(tmp_path: Path) -> None:
     orphan = f"(true & echo $! > {tmp_path}/pid)"
     with anyio.fail_after(10):
         await run(f"{orphan}; while [ -e /proc/$(cat {tmp_path}/pid) ]; do sleep 0.1; done")

@@ -283,7 +283,9 @@ def test_a_command_runs_under_the_lock_and_its_code_is_ours(run: Run) -> None:
     assert int(again.out) > int(token)
 
 
-def test_so_many_commands_run_as_there_are_permits(run: Run, start: Start, tmp_path: Path) -> None:
+def test_semaphore_runs_at_most_as_many_commands_as_it_has_permits(
+    run: Run, start: Start, tmp_path: Path
+) -> None:
     def hold(name: str) -> Any:
         ready = tmp_path / name
         holder = start("semaphore", "s", "-n", "2", "--", "sh", "-c", f"touch {ready}; sleep 60")
@@ -526,7 +528,7 @@ def test_waiting_is_given_up_on_sigterm(run: Run, start: Start, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("how", ["lock", "elect"])
-def test_whoever_waits_goes_on_after_its_session_was_lost(
+def test_a_waiting_command_keeps_waiting_after_it_loses_its_session(
     run: Run, start: Start, tmp_path: Path, how: str
 ) -> None:
     """Reproduces a machine in reserve that was gone after an outage, when it was needed."""
@@ -721,7 +723,7 @@ def test_a_command_inherits_descriptors(start: Start) -> None:
         assert start("lock", "given", *look, pass_fds=[given.fileno()]).wait(20) == 0
 
 
-def test_its_exit_code_is_known_though_sigchld_was_ignored(start: Start) -> None:
+def test_the_childs_exit_code_is_returned_even_if_sigchld_was_ignored(start: Start) -> None:
     def ignore() -> None:
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 

@@ -91,7 +91,7 @@ def test_a_log_without_a_fault_is_said_to_be_sound(tmp_path: Path) -> None:
     assert "all of its log can be applied" in found.stdout
 
 
-def test_what_is_wrong_with_the_question_is_told_once(tmp_path: Path) -> None:
+def test_log_check_reports_an_invalid_directory_once(tmp_path: Path) -> None:
     found = check(tmp_path, "tests.support.core.shelf:Shelf")
     assert found.returncode == ExitCode.USAGE
     assert found.stderr.count("is not a Folkmoot data directory") == 1

@@ -106,7 +106,7 @@ def test_members_come_change_their_parts_and_go(operator: Operator) -> None:
     assert operator.does("get", "users", "ann").out == "1\n"
 
 
-def test_what_would_leave_no_majority_is_refused_with_the_way_out(operator: Operator) -> None:
+def test_a_removal_that_would_lose_the_quorum_is_refused_with_a_remedy(operator: Operator) -> None:
     operator.begin(2, 3)
     operator.servers.kill(3)
     refused = operator.run("member", "remove", "2")

@@ -189,14 +189,14 @@ def test_leadership_moves_on_request() -> None:
         )
 
 
-def test_nobody_there_is_told_with_the_address() -> None:
+def test_status_names_the_address_that_refused_the_connection() -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     done = run("status", "--url", f"folkmoot://{address}")
     assert done.returncode == ExitCode.UNAVAILABLE
     assert f"no server answers: {address}: Connection refused" in done.stderr
 
 
-def test_something_else_there_is_told() -> None:
+def test_status_names_the_address_that_does_not_answer() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
         done = run("status", "--url", f"folkmoot://{address}", "--timeout", "0.3")

@@ -258,7 +258,7 @@ async def test_ctrl_c_during_a_save_leaves_nothing_and_the_server_goes_on(
         assert await cluster.map("users").size() == 10
 
 
-async def test_what_a_kill_leaves_of_a_save_is_no_backup(
+async def test_a_killed_save_leaves_only_a_partial_file_that_inspect_rejects(
     slow: LocalCluster, tmp_path: Path
 ) -> None:
     path = tmp_path / "backups" / "backup"
@@ -273,7 +273,7 @@ async def test_what_a_kill_leaves_of_a_save_is_no_backup(
     assert "it is truncated" in inspected.stderr
 
 
-def test_nobody_there_is_told_and_nothing_is_written(tmp_path: Path) -> None:
+def test_saving_from_an_unreachable_server_fails_and_writes_no_file(tmp_path: Path) -> None:
     (member,) = plan(1, 0)
     url = f"folkmoot://{member.client_address}"
     done = run("snapshot", "save", str(tmp_path / "backup"), "--url", url)

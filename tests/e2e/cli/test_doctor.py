@@ -98,7 +98,7 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
     assert Path("up").stat().st_mode & 0o777 == 0o600
 
 
-def test_what_is_not_this_members() -> None:
+def test_doctor_detects_a_directory_or_certificate_that_is_not_the_members() -> None:
     certificates.make_authority(Path("other"), "test")
     certificates.issue(Path("other"), "node", "3")
     with local_cluster(port=0, tls=True) as cluster:

@@ -94,7 +94,9 @@ async def test_a_server_that_has_begun_alone_by_mistake_does_not_go_on_so(
                 pass
 
 
-async def test_who_has_joined_and_got_nothing_joins_anew(machines: MemoryNodes) -> None:
+async def test_a_joiner_that_never_heard_from_a_leader_rejoins_with_a_new_id(
+    machines: MemoryNodes,
+) -> None:
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
     first.server.peers._ensure_link = lambda node_id, address: None  # type: ignore[method-assign]
@@ -110,7 +112,7 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: MemoryNodes) 
 @pytest.mark.parametrize(
     ("meanwhile", "node_id"), [("nothing", 2), ("given up", 3), ("moved", 3), ("address gone", 2)]
 )
-async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
+async def test_a_joiner_with_a_term_but_no_data_can_join_after_a_restart(
     machines: MemoryNodes, meanwhile: str, node_id: int
 ) -> None:
     """Reproduces newcomers that could never join from their directories."""
@@ -130,7 +132,7 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
     assert second.failed is None
 
 
-async def test_who_was_given_up_asks_until_the_cluster_is_back(
+async def test_an_abandoned_joiner_retries_until_the_cluster_is_back(
     machines: MemoryNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces one that went on under its old id: after a while, or after a health check."""
@@ -214,7 +216,7 @@ async def test_disks_that_have_changed_places_find_each_other(
     )
 
 
-async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(
+async def test_a_client_that_connects_during_founding_learns_the_cluster_id(
     machines: MemoryNodes,
 ) -> None:
     """Reproduces a program that went on in another cluster, as it had never heard of its own."""
@@ -225,7 +227,9 @@ async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(
     assert known == node.server.replica.cluster_id != b""
 
 
-async def test_who_names_only_itself_or_cannot_listen_does_not_join(machines: MemoryNodes) -> None:
+async def test_a_server_that_names_only_itself_or_cannot_listen_does_not_join(
+    machines: MemoryNodes,
+) -> None:
     """Reproduces members that never came: a majority counted them."""
     first = await machines.start(1)
     await until(lambda: first.status()["role"] == "leader")

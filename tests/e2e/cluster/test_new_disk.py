@@ -10,7 +10,9 @@ from tests.support.monitoring import is_whole, until
 from tests.support.servers import ready_cluster
 
 
-def test_it_is_told_to_join_and_not_warned_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_lost_its_disk_is_told_to_join_and_then_starts_cleanly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a warning that it would begin a cluster of its own, though it lists the others."""
     with ready_cluster() as cluster:
         until(lambda: is_whole(cluster))

@@ -130,7 +130,7 @@ def test_the_example_of_a_test_finds_the_bug() -> None:
 @pytest.mark.rotating
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("name", sorted(PRINTS))
-def test_it_runs_in_this_process(
+def test_each_example_prints_its_expected_output_in_process(
     name: str, backend: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv("FOLKMOOT_URL", raising=False)
@@ -202,7 +202,7 @@ def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
                     wait_for(rivals, "the rival leads")
 
 
-def test_what_runs_until_ctrl_c() -> None:
+def test_the_scheduler_example_fails_over_and_the_react_example_sees_changes() -> None:
     """The scheduler passes to another process when one is killed; the flags follow the CLI."""
     scheduler, react = str(EXAMPLES / "scheduler.py"), str(EXAMPLES / "react.py")
     with ready_cluster(nodes=3) as servers:

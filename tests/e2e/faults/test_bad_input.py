@@ -102,7 +102,7 @@ async def test_a_member_at_the_clients_listener_is_told_where_to_go(node: Node) 
         assert "role 'peer'" in await raw.reason()
 
 
-async def test_who_does_not_say_hello_is_closed_after_its_time(node: Node) -> None:
+async def test_a_connection_without_a_hello_is_closed_after_the_timeout(node: Node) -> None:
     async with connect(node.client_address) as raw:
         assert await raw.reason() == ""
     assert await lives(node)

@@ -248,7 +248,7 @@ async def read_everything(cluster: folkmoot.Cluster, map_name: str, topic_name: 
 
 
 @pytest.mark.usefixtures("prompt_compactions")
-async def test_what_is_deleted_becomes_room() -> None:
+async def test_clearing_a_map_frees_a_full_disk_for_new_writes() -> None:
     """Nobody gives the disk more room: a clear is enough, though nothing fills a segment then."""
     files = MemoryFiles()
     files.capacity_bytes = 4 << 20

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.timeout(120)
 
 
 @pytest.mark.rotating
-def test_its_own_tests_pass(folkmoot_servers: Servers) -> None:
+def test_the_driver_passes_the_test_suite_of_tooz(folkmoot_servers: Servers) -> None:
     found = importlib.util.find_spec("tooz.tests.test_coordination")
     assert found is not None
     assert found.origin is not None

@@ -148,7 +148,9 @@ def test_mistakes_are_named_and_are_no_changes(cluster: LocalCluster, tmp_path: 
         assert one.get("ids") != []
 
 
-async def test_what_administrators_do_is_in_the_trail(cluster: LocalCluster) -> None:
+async def test_administrative_actions_are_recorded_in_the_audit_trail(
+    cluster: LocalCluster,
+) -> None:
     async with folkmoot.open(cluster.url) as root:
         await root.lock("stuck").acquire()
         await root.lock("stuck").break_lock()
@@ -217,7 +219,7 @@ def test_denials_are_bounded_for_each_identity_and_second(tmp_path: Path) -> Non
     assert sum(one.get("count", 0) for one in lines) == 7
 
 
-def test_what_is_applied_again_is_marked_as_replayed(tmp_path: Path) -> None:
+def test_audit_records_of_replayed_entries_are_marked(tmp_path: Path) -> None:
     audit = AuditTrail(folkmoot.AuditConfig(directory=str(tmp_path)), 1, lambda: 0.0)
     audit.replayed_to = 5
     for index in (0, 5, 6):

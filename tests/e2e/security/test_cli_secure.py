@@ -40,7 +40,7 @@ def first_line(process: subprocess.Popen[str]) -> str:
     return str(process.stdout.readline())
 
 
-def test_none_is_forgotten() -> None:
+def test_every_network_command_has_a_test_with_tls() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
     below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring", "session"}
     below |= {"import"}
@@ -52,12 +52,12 @@ def test_none_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("lines", LINES, ids=lambda lines: lines.split()[0])
-def test_those_that_end(cluster: LocalCluster, lines: str) -> None:
+def test_short_commands_work_over_tls(cluster: LocalCluster, lines: str) -> None:
     for line in lines.split(";"):
         run(cluster.url, line)
 
 
-def test_those_that_go_on(cluster: LocalCluster) -> None:
+def test_long_running_commands_work_over_tls(cluster: LocalCluster) -> None:
     url = cluster.url
     with running(url, "sub", "news", "--count", "1") as process:
         while process.poll() is None:
@@ -74,7 +74,7 @@ def test_those_that_go_on(cluster: LocalCluster) -> None:
         run(url, "member promote 4")
 
 
-def test_none_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_no_command_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Path) -> None:
     server, without = (
         f"server --data-dir {tmp_path} --address 192.0.2.1:1,192.0.2.1:2",
         {TLS_VARIABLE: ""},

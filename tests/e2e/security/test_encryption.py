@@ -14,7 +14,7 @@ from folkmoot.cli.local.processes import local_cluster
 VARIABLE = "FOLKMOOT_STORAGE_KEYRING"
 
 
-def test_it_is_turned_on_and_rotated_and_the_old_key_goes(
+def test_encryption_can_be_enabled_and_its_key_rotated_without_losing_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys, backup = tmp_path / "keys", tmp_path / "backup"

@@ -131,7 +131,9 @@ async def test_a_certificate_leaves_with_its_last_member(servers: TlsNodes) -> N
             await servers.join(6, "c", place=3)
 
 
-async def test_to_plain_text_and_from_it(servers: TlsNodes) -> None:
+async def test_a_cluster_can_turn_tls_off_and_on_again_with_new_certificates(
+    servers: TlsNodes,
+) -> None:
     async with AsyncExitStack() as servers.stack:
         for names in dict.fromkeys(NAMES, ""), {1: "x", 2: "y", 3: "z"}:
             for node in sorted(servers.nodes.values(), key=lambda one: one.status()["role"]):

@@ -39,7 +39,7 @@ def test_programs_and_the_command_line(cluster: LocalCluster) -> None:
     assert "leader" in folkmoot_says("--url", cluster.url, "status")
 
 
-async def test_whoever_is_not_of_the_cluster_stays_outside(
+async def test_a_client_without_a_certificate_of_the_cluster_cannot_connect(
     cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FOLKMOOT_TLS_DIRECTORY")

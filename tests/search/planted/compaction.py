@@ -50,7 +50,7 @@ def frozen_one_batch_late(self: CompactionPolicy) -> None:
         vars(self)["late"] = (state.index, state.time)
 
 
-@plants(Freeze, "keep", test="test_bug_e2_what_an_entry_changes_is_frozen_as_it_was_before")
+@plants(Freeze, "keep", test="test_bug_e2_a_freeze_excludes_changes_that_are_applied_while_it_runs")
 def frozen_as_it_is_by_then(self: Freeze, key: RecordKey) -> bool:
     """What changes while it is pending is serialised as it has become."""
     return False
@@ -162,7 +162,7 @@ _trim_target = LogStore.trim_target
 @plants(
     LogStore,
     "trim_target",
-    test="test_bug_e7_as_much_log_stays_as_is_asked_for_and_no_more",
+    test="test_bug_e7_trimming_keeps_exactly_the_requested_amount_of_log",
     hidden=Hidden.ONLY_SLOWER,
 )
 def no_log_kept_for_slow_followers(

@@ -33,7 +33,7 @@ def vote_not_persisted(self: State, candidate: NodeId) -> None:
     self.voted_for = candidate
 
 
-@plants(Effects, "send", test="test_bug_a1_a_vote_that_was_lost_with_the_disk_was_never_spoken")
+@plants(Effects, "send", test="test_bug_a1_a_vote_that_a_crash_loses_was_never_sent")
 def vote_spoken_before_it_is_durable(self: Effects, peer: NodeId, message: Any) -> None:
     self.messages.append((peer, message))
 
@@ -70,7 +70,11 @@ def no_stickiness(self: Elections, sender: NodeId, request: VoteRequest) -> str:
     return "" if reason == "leader is alive" else reason
 
 
-@plants(Elections, "refusal", test="test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot")
+@plants(
+    Elections,
+    "refusal",
+    test="test_bug_c7_a_restarted_follower_does_not_vote_during_the_leaders_lease",
+)
 def no_restart_silence(self: Elections, sender: NodeId, request: VoteRequest) -> str:
     self._no_votes_until = -math.inf
     return _refusal(self, sender, request)
@@ -89,7 +93,7 @@ def no_pre_vote(self: Raft) -> None:
 @plants(
     LeaderState,
     "is_quorum_lost",
-    test="test_bug_a10_a_leader_without_a_quorum_stops_believing",
+    test="test_bug_a10_a_leader_without_a_quorum_steps_down_and_fails_its_reads",
     hidden=Hidden.ONLY_SLOWER,
 )
 def no_check_quorum(self: LeaderState) -> bool:
@@ -107,7 +111,7 @@ def old_leader_left_unanswered(self: Follower, sender: NodeId, message: Append) 
 @plants(
     Follower,
     "refuse_old_term",
-    test="test_a_refusal_of_an_old_append_answers_no_round_of_the_new_term",
+    test="test_the_rejection_of_an_old_append_confirms_no_read_in_the_new_term",
 )
 def old_append_refused_with_its_round(self: Follower, sender: NodeId, message: Append) -> None:
     self._refuse(sender, message, 1, 0)
@@ -180,7 +184,7 @@ _write_truncation = Effects.write_truncation
 @plants(
     Effects,
     "write_truncation",
-    test="test_bug_b7_a_truncation_lowers_the_durable_mark_and_drops_what_claimed_more",
+    test="test_bug_b7_a_truncation_lowers_the_durable_index_and_drops_held_replies",
 )
 def durable_mark_kept_over_a_cut(self: Effects, index: int) -> None:
     before, held = self.durable_index, self._held
@@ -191,7 +195,7 @@ def durable_mark_kept_over_a_cut(self: Effects, index: int) -> None:
 _take = Effects.take
 
 
-@plants(Effects, "take", test="test_bug_b9_nothing_is_applied_before_the_own_disk_has_it")
+@plants(Effects, "take", test="test_bug_b9_a_server_applies_only_entries_that_it_has_synced")
 def applied_beyond_the_own_disk(self: Effects, commit_index: int) -> Any:
     durable, self.durable_index = self.durable_index, commit_index
     ready = _take(self, commit_index)
@@ -202,7 +206,7 @@ def applied_beyond_the_own_disk(self: Effects, commit_index: int) -> Any:
 @plants(
     FollowerProgress,
     "is_current_rejection",
-    test="test_bug_b10_a_refusal_is_believed_only_for_the_present_probe",
+    test="test_bug_b10_stale_rejections_do_not_restart_a_probe",
 )
 def every_refusal_believed(self: FollowerProgress, reply: AppendReply) -> bool:
     return True
@@ -211,7 +215,7 @@ def every_refusal_believed(self: FollowerProgress, reply: AppendReply) -> bool:
 _learn_match = Replication.record_match
 
 
-@plants(Replication, "record_match", test="test_bug_b11_repeated_replies_trigger_nothing")
+@plants(Replication, "record_match", test="test_bug_b11_duplicate_replies_trigger_no_appends")
 def every_reply_answered(self: Replication, progress: FollowerProgress, reply: AppendReply) -> bool:
     progress.due = True
     return _learn_match(self, progress, reply)
@@ -239,7 +243,7 @@ def dead_followers_pipelined_to(self: Replication) -> None:
 _flush = LeaderState.flush
 
 
-@plants(LeaderState, "flush", test="test_bug_c1_no_read_index_before_the_own_term_has_committed")
+@plants(LeaderState, "flush", test="test_bug_c1_a_leader_confirms_no_read_before_its_first_commit")
 def read_before_the_own_term_committed(self: LeaderState) -> None:
     initialize, self.initialize_index = self.initialize_index, 0
     _flush(self)
@@ -258,7 +262,7 @@ def read_joins_a_round_under_way(self: LeaderReads, asker: NodeId | None, number
         self.rounds[-1].reads.append(self.waiting.pop())
 
 
-@plants(ForwardedReads, "lose", test="test_bug_c3_an_answer_from_before_a_leader_change_is_void")
+@plants(ForwardedReads, "lose", test="test_bug_c3_a_read_index_from_a_previous_leader_is_ignored")
 def read_kept_over_a_leader_change(self: ForwardedReads) -> None:
     return None
 
@@ -269,7 +273,7 @@ _init = ForwardedReads.__init__
 @plants(
     ForwardedReads,
     "__init__",
-    test="test_bug_c3_an_answer_to_a_question_of_an_earlier_life_is_void",
+    test="test_bug_c3_a_read_index_requested_before_a_restart_is_ignored",
 )
 def questions_counted_from_one(self: ForwardedReads, state: State) -> None:
     _init(self, state)
@@ -327,7 +331,7 @@ def lease_while_the_own_disk_lags(self: LeaderState) -> float:
     return until
 
 
-@plants(Transfer, "tick", test="test_bug_a14_a_transfer_to_a_dead_target_ends_and_work_goes_on")
+@plants(Transfer, "tick", test="test_bug_a14_writes_resume_after_a_transfer_to_a_dead_target")
 def transfer_never_given_up(self: Transfer) -> None:
     self.deadline = math.inf
 
@@ -338,7 +342,7 @@ _refresh = State._refresh_configuration
 @plants(
     State,
     "_refresh_configuration",
-    test="test_bug_d3_a_configuration_takes_effect_when_appended_and_is_rolled_back_when_cut",
+    test="test_bug_d3_a_configuration_is_active_from_its_append_until_its_truncation",
 )
 def configuration_not_rolled_back(self: State) -> None:
     if self.log.configuration_batches:
@@ -362,7 +366,7 @@ def candidate_ignores_the_leader_of_its_term(self: Raft, sender: NodeId, message
 _step = Raft.step
 
 
-@plants(Raft, "step", test="test_bug_a6_a_success_of_an_older_term_moves_nothing")
+@plants(Raft, "step", test="test_bug_a6_an_acknowledgement_from_an_older_term_commits_nothing")
 def replies_of_older_terms_counted(self: Raft, sender: NodeId, message: Any, now: float) -> None:
     if type(message) is AppendReply and message.term < self.term and self._leader is not None:
         message = attrs.evolve(message, term=self.term, round=self._leader.newest_round)
@@ -422,7 +426,11 @@ def gaps_in_an_append_overlooked(message: Append) -> None:
 _next_batches = Replication._next_batches
 
 
-@plants(Replication, "_next_batches", test="test_bug_b13_a_batch_beyond_every_limit_travels_alone")
+@plants(
+    Replication,
+    "_next_batches",
+    test="test_bug_b13_a_batch_larger_than_the_window_is_still_replicated",
+)
 def oversized_batch_never_sent(self: Replication, progress: FollowerProgress) -> Sequence[Batch]:
     batches = _next_batches(self, progress)
     return () if batches and len(batches[0].data) > self._state.config.append_bytes_max else batches

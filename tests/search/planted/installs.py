@@ -21,7 +21,7 @@ from tests.search.planted.registry import Hidden, plants
 # -- compaction --------------------------------------------------------------------------------
 
 
-@plants(State, "compact", test="test_bug_e5_what_is_not_applied_is_never_compacted")
+@plants(State, "compact", test="test_bug_e5_unapplied_entries_are_never_compacted")
 def compacted_beyond_what_is_applied(self: State, index: int) -> None:
     self.log.compact_to(index)
 
@@ -50,7 +50,11 @@ _judge = Follower.validate
 # -- followers of a leader whose log starts late -----------------------------------------------
 
 
-@plants(Replication, "log_compacted", test="test_a_log_read_under_way_for_what_is_gone_is_ignored")
+@plants(
+    Replication,
+    "log_compacted",
+    test="test_a_storage_read_that_finishes_after_compaction_is_ignored",
+)
 def followers_left_where_the_log_is_gone(self: Replication) -> None:
     return None
 
@@ -62,7 +66,11 @@ _recognize, _learn_match, _back_up = (
 )
 
 
-@plants(Replication, "validate_reply", test="test_a_late_answer_below_the_start_is_no_offence")
+@plants(
+    Replication,
+    "validate_reply",
+    test="test_a_late_acknowledgement_of_compacted_entries_is_accepted",
+)
 def late_answers_below_the_start_refused(
     self: Replication, sender: NodeId, reply: AppendReply
 ) -> FollowerProgress | None:
@@ -72,7 +80,11 @@ def late_answers_below_the_start_refused(
     return progress
 
 
-@plants(Replication, "record_match", test="test_a_silent_pipeline_is_probed_where_the_log_starts")
+@plants(
+    Replication,
+    "record_match",
+    test="test_a_silent_follower_is_probed_before_it_is_sent_a_snapshot",
+)
 def late_success_below_the_start_believed(
     self: Replication, progress: FollowerProgress, reply: AppendReply
 ) -> bool:
@@ -81,7 +93,9 @@ def late_success_below_the_start_believed(
     return _learn_match(self, progress, reply)
 
 
-@plants(Replication, "_back_up", test="test_a_late_refusal_below_the_start_asks_for_no_snapshot")
+@plants(
+    Replication, "_back_up", test="test_a_late_rejection_of_compacted_entries_triggers_no_snapshot"
+)
 def late_refusal_believed_below_the_match(
     self: Replication, progress: FollowerProgress, reply: AppendReply
 ) -> None:
@@ -93,7 +107,7 @@ def late_refusal_believed_below_the_match(
 @plants(
     Replication,
     "_prev_index",
-    test="test_5_1_an_installed_follower_is_pipelined_to_at_its_next_answer",
+    test="test_5_1_pipelining_resumes_at_the_first_reply_after_an_install",
     hidden=Hidden.ONLY_SLOWER,
 )
 def snapshot_asked_for_at_the_end_of_the_log(self: Replication, progress: FollowerProgress) -> int:
@@ -171,7 +185,7 @@ _reset = LogView.reset
 @plants(
     LogView,
     "reset",
-    test="test_bug_e3_what_conflicts_with_an_installed_snapshot_does_not_survive_it",
+    test="test_bug_e3_an_install_discards_conflicting_entries_after_the_snapshot",
 )
 def install_keeps_a_conflicting_tail(self: LogView, index: int, term: int, log_time: int) -> None:
     if index < getattr(self, "last_index", 0):
@@ -184,27 +198,35 @@ def install_keeps_a_conflicting_tail(self: LogView, index: int, term: int, log_t
 _write_install = Effects.write_install
 
 
-@plants(Effects, "write_install", test="test_bug_b7_an_install_claims_nothing_before_it_is_durable")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_is_acknowledged_only_when_durable")
 def install_durable_at_once(self: Effects, point: LogPoint) -> None:
     _write_install(self, point)
     self.durable_index = point.index
 
 
-@plants(Effects, "write_install", test="test_bug_b7_an_install_claims_nothing_before_it_is_durable")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_is_acknowledged_only_when_durable")
 def durable_mark_kept_over_an_install(self: Effects, point: LogPoint) -> None:
     before = self.durable_index
     _write_install(self, point)
     self.durable_index = before
 
 
-@plants(Effects, "write_install", test="test_bug_b7_an_install_takes_back_what_waits_to_be_claimed")
+@plants(
+    Effects,
+    "write_install",
+    test="test_bug_b7_an_install_drops_held_acknowledgements_of_the_old_log",
+)
 def claims_kept_over_an_install(self: Effects, point: LogPoint) -> None:
     held = self._held
     _write_install(self, point)
     self._held = held
 
 
-@plants(Effects, "write_install", test="test_bug_b7_an_install_takes_back_what_waits_to_be_claimed")
+@plants(
+    Effects,
+    "write_install",
+    test="test_bug_b7_an_install_drops_held_acknowledgements_of_the_old_log",
+)
 def pending_writes_settle_what_an_install_discards(self: Effects, point: LogPoint) -> None:
     marks = [tuple(mark) for mark in self._pending_writes]
     _write_install(self, point)

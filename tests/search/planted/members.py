@@ -28,7 +28,11 @@ from tests.search.planted.registry import Hidden, plants
 from tests.search.sim import member, strangers
 
 
-@plants(Configuration, "towards", test="test_bug_d1_no_two_majorities_decide_apart")
+@plants(
+    Configuration,
+    "towards",
+    test="test_bug_d1_competing_membership_changes_never_form_disjoint_majorities",
+)
 def voters_changed_in_one_step(self: Configuration, target: Configuration) -> Configuration:
     return target
 
@@ -36,7 +40,7 @@ def voters_changed_in_one_step(self: Configuration, target: Configuration) -> Co
 @plants(
     LeaderState,
     "change_members",
-    test="test_bug_d1_no_change_before_an_entry_of_the_own_term_is_committed",
+    test="test_bug_d1_a_leader_changes_no_members_before_its_first_commit",
 )
 def members_changed_whenever_asked(
     self: LeaderState, target: Configuration, expected_index: int
@@ -47,7 +51,7 @@ def members_changed_whenever_asked(
 @plants(
     LeaderState,
     "_continue_membership_change",
-    test="test_4_3_the_next_leader_goes_on_with_a_change",
+    test="test_4_3_the_next_leader_completes_a_membership_change",
 )
 def change_left_in_the_middle(self: LeaderState) -> None:
     return None
@@ -56,7 +60,7 @@ def change_left_in_the_middle(self: LeaderState) -> None:
 @plants(
     State,
     "_refresh_configuration",
-    test="test_bug_d3_a_configuration_takes_effect_when_appended_and_is_rolled_back_when_cut",
+    test="test_bug_d3_a_configuration_is_active_from_its_append_until_its_truncation",
 )
 def configuration_in_force_when_committed(self: State) -> None:
     self.configuration = as_of(self.commit_index, self.base, self.log.configuration_batches)
@@ -65,7 +69,7 @@ def configuration_in_force_when_committed(self: State) -> None:
 @plants(
     State,
     "may_campaign",
-    test="test_4_2_2_who_is_no_voter_any_more_leads_once_more_where_it_is_needed",
+    test="test_4_2_2_a_removed_voter_is_elected_if_only_it_can_complete_the_change",
 )
 def only_voters_campaign(self: State) -> bool:
     return self.configuration.may_lead(self.node_id)
@@ -77,7 +81,7 @@ _members_changed = Replication.members_changed
 @plants(
     Replication,
     "members_changed",
-    test="test_bug_a11_who_has_left_knows_it_and_asks_for_no_votes",
+    test="test_bug_a11_a_removed_member_learns_of_its_removal_and_never_campaigns",
     hidden=Hidden.ONLY_SLOWER,
 )
 def members_that_left_are_dropped_at_once(self: Replication) -> None:
@@ -143,7 +147,7 @@ def change_begun_before_the_last_is_committed(
 @plants(
     LeaderState,
     "change_members",
-    test="test_bug_d10_a_change_is_refused_that_was_decided_on_older_members",
+    test="test_bug_d10_a_change_based_on_an_outdated_configuration_is_refused",
     hidden=Hidden.NOT_PROVOKED,
 )
 def change_decided_on_older_members_accepted(
@@ -158,7 +162,7 @@ _advance_commit = LeaderState.advance_commit
 @plants(
     LeaderState,
     "advance_commit",
-    test="test_bug_d5_a_leader_that_leaves_does_not_count_itself_and_stays_to_the_end",
+    test="test_bug_d5_a_departing_leader_finishes_the_change_without_counting_itself",
 )
 def removed_leader_counts_itself(self: LeaderState) -> None:
     def with_itself(match: dict[NodeId, int], quorums: Quorums) -> int:
@@ -206,7 +210,7 @@ def ids_made_of_the_configuration(
 _next = Founding.next
 
 
-@plants(Founding, "next", test="test_bug_d11_nobody_votes_before_all_have_come")
+@plants(Founding, "next", test="test_bug_d11_no_election_starts_before_all_founders_have_met")
 def begins_before_all_have_agreed(self: Founding) -> Identity | None:
     for node_id in self._others - self._heard.keys():
         self.heard(Introduction(NodeId(node_id), bytes(16), bytes(16), False, self._settings))
@@ -225,7 +229,7 @@ def moved_servers_not_written_down(self: MemberChanges, now: float) -> bool:
 @plants(
     MemberTypes,
     "known_by_all",
-    test="test_bug_j5_what_a_command_does_changes_once_all_members_know_the_new_version",
+    test="test_bug_j5_a_new_machine_version_applies_only_once_all_members_have_it",
 )
 def version_raised_once_the_leader_knows_it(self: MemberTypes, own: Levels) -> Levels:
     return own

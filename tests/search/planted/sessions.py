@@ -291,7 +291,7 @@ _catch_up = Subscription._catch_up
 @plants(
     Subscription,
     "_catch_up",
-    test="test_bug_h5_a_gap_is_told_where_the_retention_has_passed",
+    test="test_bug_h5_a_subscriber_gets_a_gap_for_messages_past_the_retention",
     hidden=Hidden.NOT_RUN,
 )
 async def dropped_messages_skipped_in_silence(self: Subscription[Any]) -> None:

@@ -212,7 +212,11 @@ def called_whole_before_it_is_durable(self: Incoming, one: ArchiveFile) -> None:
         _complete(self, one)
 
 
-@plants(Incoming, "_verified", test="test_what_a_failed_sync_left_in_memory_is_written_again")
+@plants(
+    Incoming,
+    "_verified",
+    test="test_incoming_data_that_a_failed_sync_left_in_the_cache_is_rewritten",
+)
 def what_is_here_believed_unread(self: Incoming, one: ArchiveFile) -> int:
     return min(self._files.size(incoming_snapshot._part(one)), one.entry.end)
 

@@ -78,16 +78,34 @@ def test_a_twin_without_a_test_is_caught_by_the_simulator() -> None:
 @pytest.mark.parametrize(
     ("name", "test"),
     [
-        ("vote_not_persisted", "test_random_faults"),
-        ("acknowledged_before_fsync", "test_random_faults"),
-        ("no_up_to_date_check", "test_random_faults"),
-        ("install_at_or_below_the_commit_index", "test_random_faults"),
-        ("install_durable_at_once", "test_random_faults"),
-        ("durable_mark_kept_over_an_install", "test_random_faults"),
-        ("followers_left_where_the_log_is_gone", "test_random_faults"),
-        ("commits_told_to_who_cannot_verify_them", "test_random_faults"),
-        ("voters_changed_in_one_step", "test_random_faults_while_members_change"),
-        ("change_left_in_the_middle", "test_random_faults_while_members_change"),
+        ("vote_not_persisted", "test_raft_stays_safe_and_recovers_under_random_faults"),
+        ("acknowledged_before_fsync", "test_raft_stays_safe_and_recovers_under_random_faults"),
+        ("no_up_to_date_check", "test_raft_stays_safe_and_recovers_under_random_faults"),
+        (
+            "install_at_or_below_the_commit_index",
+            "test_raft_stays_safe_and_recovers_under_random_faults",
+        ),
+        ("install_durable_at_once", "test_raft_stays_safe_and_recovers_under_random_faults"),
+        (
+            "durable_mark_kept_over_an_install",
+            "test_raft_stays_safe_and_recovers_under_random_faults",
+        ),
+        (
+            "followers_left_where_the_log_is_gone",
+            "test_raft_stays_safe_and_recovers_under_random_faults",
+        ),
+        (
+            "commits_told_to_who_cannot_verify_them",
+            "test_raft_stays_safe_and_recovers_under_random_faults",
+        ),
+        (
+            "voters_changed_in_one_step",
+            "test_raft_stays_safe_under_random_faults_while_members_change",
+        ),
+        (
+            "change_left_in_the_middle",
+            "test_raft_stays_safe_under_random_faults_while_members_change",
+        ),
     ],
 )
 def test_random_faults_of_consensus_alone_catch_it_too(name: str, test: str) -> None:

@@ -112,5 +112,5 @@ def test_a_timer_can_be_moved_both_ways() -> None:
     assert fired == [2.0, 6.0]
 
 
-def test_what_is_counted_is_named_once() -> None:
+def test_coverage_counters_have_unique_names() -> None:
     assert len(set(SOMETIMES)) == len(SOMETIMES)

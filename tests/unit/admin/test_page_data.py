@@ -176,7 +176,7 @@ async def test_only_the_grant_that_was_seen_is_taken(
         assert heir["token"] > token
 
 
-async def test_what_a_session_owns(
+async def test_the_session_page_counts_owned_keys_and_waits_by_resource(
     node: folkmoot.Node, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def owned() -> dict[str, Any]:
@@ -210,7 +210,7 @@ async def test_a_viewer_is_not_told_the_counts_of_the_one_before(
         assert (await members.look(talk))["resources"] == 1
 
 
-async def test_nor_the_names_of_what_differs(
+async def test_the_cached_status_does_not_leak_the_names_of_diverged_resources(
     node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(page_data, "FRESH_S", 1e9)
@@ -225,7 +225,7 @@ async def test_nor_the_names_of_what_differs(
         assert "wages" not in str(await members.look(talk))
 
 
-async def test_nor_anything_else_that_goes_by_rights(
+async def test_the_cached_status_is_censored_for_each_caller(
     node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def merge(members: Any, answers: Any) -> Any:

@@ -331,7 +331,7 @@ async def test_a_clients_figures(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
-async def test_what_cannot_be_started_says_why(tmp_path: Path) -> None:
+async def test_a_failed_start_raises_and_leaves_the_cluster_unusable(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path):
         second = folkmoot.open(tmp_path)
         with pytest.raises(folkmoot.DirectoryLocked):
@@ -406,13 +406,13 @@ async def test_a_function_that_runs_once_at_a_time() -> None:
 
 
 @pytest.mark.filterwarnings("error")
-async def test_who_names_no_configuration_is_not_warned_of_the_one_that_there_is() -> None:
+async def test_opening_a_resource_without_settings_gives_no_warning() -> None:
     async with folkmoot.open("memory://") as cluster, cluster.semaphore("s", permits=2).hold():
         assert (await cluster.semaphore("s").describe()).holders
 
 
 @pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
-async def test_somebodys_files_in_the_directory_stay(tmp_path: Path, name: str) -> None:
+async def test_unrelated_files_in_the_data_directory_are_kept(tmp_path: Path, name: str) -> None:
     """Reproduces files that were deleted as the remains of a crash."""
     (tmp_path / name).parent.mkdir()
     (tmp_path / name).write_text("mine")

@@ -163,7 +163,7 @@ async def follow() -> None:
         await anyio.sleep(60)
 
 
-def test_it_tells_of_leaderships_and_of_what_other_things_lose() -> None:
+def test_explain_reports_leadership_transfers_and_lost_owners_of_keys() -> None:
     async def test(simulation: Simulation) -> tuple[str, str, str]:
         first = simulation.start(lead)
         await simulation.sleep(2)
@@ -210,7 +210,7 @@ def test_a_lock_with_a_time_to_live_says_so() -> None:
     assert "its TTL expired" in told
 
 
-def test_nobody_can_speak_for_another_client() -> None:
+def test_a_loss_report_without_the_sessions_secret_is_rejected() -> None:
     async def test(simulation: Simulation) -> str:
         simulation.start(hold, name="holder")
         await simulation.sleep(2)
@@ -233,7 +233,7 @@ def told_of(*happenings: tuple[str, str, int]) -> folkmoot.Explanation:
     return explanation("invoice", told)
 
 
-def test_why_tells_the_end_of_that_very_grant() -> None:
+def test_why_describes_the_end_of_the_grant_with_the_given_token() -> None:
     told = told_of(("released", "ann", 1), ("released", "bob", 2), ("granted", "ann", 3))
     assert told.why(2) == "bob released it (token 2)"
     assert told.why(3) is None
@@ -244,7 +244,7 @@ def test_a_name_cannot_steer_the_terminal() -> None:
     assert granted.text.isprintable()
 
 
-async def test_why_knows_a_lock_that_was_deleted_while_it_was_held() -> None:
+async def test_why_reports_that_a_held_lock_was_deleted() -> None:
     async with folkmoot.open("memory://", name="ann") as cluster:
         held = await cluster.lock("l").acquire()
         await cluster.delete("l")
@@ -252,7 +252,7 @@ async def test_why_knows_a_lock_that_was_deleted_while_it_was_held() -> None:
 
 
 @pytest.mark.parametrize("story", [paused, cut_off, without_a_majority, in_an_outage, ended])
-def test_it_says_why_an_owned_key_is_gone(story: Story) -> None:
+def test_explain_reports_the_lost_session_that_owned_a_key(story: Story) -> None:
     """Reproduces silence where the client, not the cluster, had ended the lost session."""
 
     async def own() -> None:

@@ -68,7 +68,7 @@ def offered() -> tuple[Log, Client, int, list[Any]]:
     return log, new, room, [0, "take_over", [old.id, b"secret", 100]]
 
 
-def test_what_others_do_in_the_batch_costs_the_heir_nothing() -> None:
+def test_a_take_over_keeps_its_grants_in_a_batch_full_of_other_work() -> None:
     log, new, room, take = offered()
     busy, write = log.client(), [["m", "map", 1, {}], "set", ["k", b""]]
     log.batch(busy.group(*[[0, "together", [3]], write, write, write] * 170), new.group(take))
@@ -93,7 +93,7 @@ def test_nothing_that_the_heir_says_breaks_what_it_has_not_asked_for() -> None:
     assert log.query(room, "describe")["held"] == 0
 
 
-def test_what_was_taken_over_stays_when_a_proxy_of_that_name_is_dropped() -> None:
+def test_inherited_grants_keep_their_resource_open() -> None:
     log, new, room, take = offered()
     log.batch(new.group(take))
     assert new.do(0, "close", [room]) == [room]
@@ -103,7 +103,7 @@ def test_what_was_taken_over_stays_when_a_proxy_of_that_name_is_dropped() -> Non
 
 
 @pytest.mark.slow
-def test_what_was_taken_over_and_is_offered_again_stays_as_long_as_that_offer() -> None:
+def test_an_inherited_lock_that_is_offered_again_lasts_as_long_as_the_offer() -> None:
     async def main(simulation: Simulation) -> None:
         async with folkmoot.open() as a, folkmoot.open() as b, folkmoot.open() as c:
             await a.lock("x").acquire()
@@ -133,7 +133,7 @@ def test_an_heir_that_finds_no_room_does_not_break_the_semaphore(
     assert log.query(room, "describe")["holding"] == 4
 
 
-def test_what_is_ended_in_silence_counts_as_work() -> None:
+def test_claims_that_end_without_an_event_count_towards_the_work_budget() -> None:
     """Reproduces batches that took seconds and counted as nothing."""
     log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
     old, new, context = log.client(), log.client(), log.mux._frame.context

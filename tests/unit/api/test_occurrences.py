@@ -52,7 +52,7 @@ def test_cron_knows_time_zones_and_summer_time() -> None:
         ({"every": 0}, "a millisecond or more"),
     ],
 )
-def test_what_is_wrong_is_said(options: dict[str, Any], message: str) -> None:
+def test_invalid_schedule_options_raise_usage_error(options: dict[str, Any], message: str) -> None:
     with pytest.raises(folkmoot.UsageError, match=message):
         folkmoot.open("memory://").schedule("s", **options)
 

@@ -85,7 +85,7 @@ async def test_nothing_is_done_where_one_is_refused() -> None:
         assert await sold.get() == 0
 
 
-async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
+async def test_unsupported_operations_are_refused_with_a_reason() -> None:
     async with folkmoot.open("memory://") as cluster:
         stock, sold = cluster.map("stock"), cluster.counter("sold")
         await sold.add(1)
@@ -216,7 +216,7 @@ async def test_a_condition_that_does_not_hold_is_a_refusal() -> None:
         assert await sold.get() == 0
 
 
-async def test_what_is_more_than_one_command_is_refused_before_anything_is_done() -> None:
+async def test_an_operation_of_several_commands_is_refused_before_any_is_sent() -> None:
     async with folkmoot.open("memory://") as cluster:
         sold, jobs, tree = cluster.counter("sold"), cluster.queue("jobs"), cluster.tree("t")
         await jobs.put("film")
@@ -347,7 +347,7 @@ def test_a_lock_that_a_transaction_gives_back_is_never_held_twice(
     assert acts == sorted(acts), "the first went on when the second had it"
 
 
-async def test_what_was_never_sent_gives_nothing_back() -> None:
+async def test_an_unsent_transaction_releases_no_grant() -> None:
     """Reproduces a lock and a job that others had while their holder went on."""
     async with folkmoot.open("memory://") as cluster:
         jobs, map_ = cluster.queue("jobs"), cluster.map("m")
@@ -367,7 +367,7 @@ async def test_what_was_never_sent_gives_nothing_back() -> None:
         assert (await jobs.describe()).delivered == 0
 
 
-async def test_what_is_refused_leaves_things_as_they_were() -> None:
+async def test_a_refused_operation_leaves_its_proxy_usable() -> None:
     """Reproduces a job that failed as its body ended well, ids that were waited for for ever, and a
     key that nobody could modify any more.
     """
@@ -408,7 +408,7 @@ async def test_more_than_the_servers_take_before_they_have_said_so() -> None:
         await it.map().set("k", 1)
 
 
-async def test_of_threads() -> None:
+async def test_transactions_work_in_the_sync_api() -> None:
     async with over_tcp() as server:
         url = server.url
 

@@ -60,7 +60,9 @@ def test_a_url_names_the_servers(url: str, addresses: list[str]) -> None:
         ("memory:", "memory://"),
     ],
 )
-def test_what_looks_like_an_address_is_never_a_directory(slip: str, meant: str, here: Path) -> None:
+def test_a_url_that_looks_like_an_address_never_opens_a_directory(
+    slip: str, meant: str, here: Path
+) -> None:
     """`open("localhost:7400")` made a directory, and granted each process a private lock."""
     with pytest.raises(folkmoot.UsageError) as caught:
         folkmoot.open(slip)
@@ -94,7 +96,7 @@ def test_what_looks_like_an_address_is_never_a_directory(slip: str, meant: str, 
         b"folkmoot://a",
     ],
 )
-def test_what_names_nothing_is_refused(url: Any, here: Path) -> None:
+def test_a_malformed_url_is_refused_and_creates_no_directory(url: Any, here: Path) -> None:
     with pytest.raises(folkmoot.UsageError):
         folkmoot.open(url)
     assert not list(here.iterdir())

@@ -73,7 +73,7 @@ def test_conditions_jobs_and_grants_can_be_waited_for_together() -> None:
     run(program)
 
 
-def test_what_cannot_be_waited_for_so_is_refused() -> None:
+def test_wait_any_refuses_unsupported_arguments() -> None:
     async def program(cluster: folkmoot.Cluster) -> None:
         lock = cluster.lock("a")
         for wrong, message in (
@@ -99,7 +99,7 @@ def test_what_cannot_be_waited_for_so_is_refused() -> None:
 
 
 @pytest.mark.parametrize("seed", range(scaled(3, 12)))
-def test_nobody_ever_gets_two(seed: int) -> None:
+def test_wait_any_grants_at_most_one_of_its_choices(seed: int) -> None:
     """What was granted stands in the journal, also where it was given back at once."""
     won: list[str] = []
     jobs_done: list[tuple[int, int]] = []
@@ -148,7 +148,7 @@ def test_nobody_ever_gets_two(seed: int) -> None:
     assert sorted(jobs_done) == [(job, 1) for job in range(len(jobs_done))], "none was lost"
 
 
-def test_what_would_stand_in_its_own_way_is_refused() -> None:
+def test_wait_any_refuses_two_claims_on_one_resource() -> None:
     """Reproduces a wait for two permits, or for one, that never ended though one was free."""
 
     async def program(cluster: folkmoot.Cluster) -> None:

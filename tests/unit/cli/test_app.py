@@ -70,7 +70,9 @@ def test_common_options_stand_before_or_after_the_command(arguments: list[str]) 
     assert set(json.loads(cli(arguments).out)) == {"folkmoot", "python", "platform"}
 
 
-def test_what_is_typed_last_wins(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_later_option_overrides_an_earlier_one_and_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     seen = Options()
     monkeypatch.setenv("FOLKMOOT_URL", "folkmoot://environment")
     arguments = ["--timeout", "3", "version", "--timeout", "4"]
@@ -192,7 +194,7 @@ def test_a_warning_of_the_client_is_told_but_not_beside_json(
         assert capsys.readouterr().err == said
 
 
-def test_what_a_guarded_command_is_told_is_not_told_to_us() -> None:
+def test_a_child_commands_json_flag_is_not_taken_as_our_own() -> None:
     assert wants_json(["lock", "l", "--json", "--", "date"])
     assert not wants_json(["lock", "l", "--", "report", "--json"])
 

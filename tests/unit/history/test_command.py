@@ -69,7 +69,7 @@ def test_json_and_the_picture(run: Run) -> None:
     assert Path("p.html").stat().st_mode & 0o077 == 0, "it shows recorded values"
 
 
-def test_it_says_where_answers_are_not_checked(run: Run) -> None:
+def test_the_report_says_when_some_results_were_not_checked(run: Run) -> None:
     partly = told("map: good\na: set('k', 'x') -> 5\nb: read size() -> 1")
     assert "some results were not checked" in run(partly)[1]
     assert "some results were not checked" not in run(GOOD)[1]

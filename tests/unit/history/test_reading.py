@@ -79,7 +79,7 @@ def recorded(folder: Path, program: Callable[[], Coroutine[Any, Any, None]]) -> 
     return [json.loads(line) for line in (folder / "recorded").read_text().splitlines()]
 
 
-def test_what_a_subscriber_reads_back_may_be_stale_but_has_no_gap(tmp_path: Path) -> None:
+def test_a_subscribers_read_may_be_stale_but_must_have_no_gap(tmp_path: Path) -> None:
     """Reproduces a gap that passed, as subscribers read back with sequential reads."""
 
     async def program() -> None:

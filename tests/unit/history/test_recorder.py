@@ -28,7 +28,7 @@ __all__ = ["path"]  # fixtures
 
 
 @pytest.mark.parametrize("kind", sorted(TABLES.keys() - {"schedule"}))  # it needs the time of day
-def test_what_the_proxies_do(path: Path, kind: str) -> None:
+def test_the_recorded_use_of_each_primitive_is_linearizable(path: Path, kind: str) -> None:
     async def program() -> None:
         async with folkmoot.open() as one, folkmoot.open() as other:
             use = TABLES[kind].use
@@ -128,7 +128,7 @@ async def test_a_full_file_ends_the_history_and_not_the_program(
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
-async def test_nor_does_a_full_disk(
+async def test_a_full_disk_ends_the_recording_without_failing_calls(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("FOLKMOOT_HISTORY", "/dev/full")

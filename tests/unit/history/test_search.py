@@ -103,7 +103,9 @@ def test_one_lost_answer_among_many_concurrent_calls_is_found_quickly() -> None:
     ],
     ids=["unknown writes", "unknown increments", "reads"],
 )
-def test_not_every_subset_is_tried(many: list[Operation]) -> None:
+def test_the_search_does_not_try_every_subset_of_concurrent_operations(
+    many: list[Operation],
+) -> None:
     assert verdict_within(100, [*many, operation(2, 3, equals, -1)]) is Verdict.VIOLATION
 
 

@@ -200,7 +200,7 @@ def test_a_session_that_routes_is_fenced_where_it_writes() -> None:
 
 
 @pytest.mark.parametrize("token", [0, -1, NOBODYS])
-def test_what_nobody_holds_writes_nothing(tmp_path: Path, token: Any) -> None:
+def test_an_invalid_token_writes_nothing(tmp_path: Path, token: Any) -> None:
     """Not even what nobody has written yet."""
     with pytest.raises(folkmoot.UsageError):
         files.write(tmp_path / "new", b"", token)
@@ -442,7 +442,7 @@ def test_bytes_do_not_come_back_under_a_greater_token(bucket: Any) -> None:
 
 @pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_what_was_written_after_the_comparison_is_compared_again(
+def test_an_s3_write_that_races_with_a_newer_token_is_fenced(
     bucket: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     s3.put(bucket, "bucket", "report", b"one", 3)
@@ -532,11 +532,11 @@ def test_the_lifespan_of_an_application_is_no_request() -> None:
         asyncio.run(_call(http.asgi(app), {"type": "lifespan"}))
 
 
-def test_of_two_fences_neither_is_believed() -> None:
+def test_conflicting_fence_headers_count_as_no_grant() -> None:
     assert by_asgi({http.FENCE: "1:2", http.FENCE.upper(): "1:3"}).grant == NOBODYS
 
 
-def test_of_two_revisions_the_later_counts() -> None:
+def test_the_highest_of_several_revision_headers_applies() -> None:
     assert by_asgi({http.REVISION: "10", http.REVISION.upper(): "9"}).revision == 10
     assert by_wsgi({http.REVISION: "9, 10"}).revision == 10
 

@@ -221,7 +221,7 @@ def test_a_command_that_changes_nothing_costs_the_same_however_many_wait(
     )
 
 
-def test_what_a_session_works_on_makes_no_withdrawal_slower() -> None:
+def test_the_cost_of_a_withdrawal_does_not_grow_with_running_jobs() -> None:
     def cost(count: int) -> int:
         harness = Harness(QueueMachine, thorough=False)
         for request in range(1, count + 1):
@@ -267,7 +267,7 @@ def until_refused(harness: Harness, name: str, *args: Any) -> None:
         (CounterMachine, "wait_for", [1 << 40, (1 << 63) - 1]),
     ],
 )
-def test_what_waits_is_bounded_in_bytes(kind: type[Machine], name: str, args: list[Any]) -> None:
+def test_waiters_are_limited_in_bytes(kind: type[Machine], name: str, args: list[Any]) -> None:
     """250 candidates with 500 KB each stopped servers of 1 GB: one record, several times over."""
     harness = Harness(kind, thorough=False)
     until_refused(harness, name, *args)
@@ -294,7 +294,7 @@ def test_consumers_that_wait_for_all_cursors_of_a_topic_are_bounded_together(
 
 
 @pytest.mark.parametrize("kind", [LockMachine, ElectionMachine, CounterMachine, TopicMachine])
-def test_what_has_no_keys_keeps_one_filter_of_a_session(kind: type[Machine]) -> None:
+def test_a_resource_without_keys_refuses_key_and_prefix_watches(kind: type[Machine]) -> None:
     """10,000 keys of 4 KB could be watched of a lock, by each session, in its one record."""
     harness = Harness(kind)
     harness.command(1, "subscribe", "prefix", "")
@@ -345,7 +345,7 @@ def test_a_resource_that_is_opened_otherwise_is_answered_with_a_few_differences(
     assert note.endswith("009 is not set, and 0 was asked for; and more")
 
 
-def test_what_is_refused_after_a_long_look_counts_as_work() -> None:
+def test_a_command_that_is_refused_after_a_long_scan_counts_as_work() -> None:
     """Reproduces refused deletions that kept all servers busy for longer than a session lives."""
     log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
     client = log.client()

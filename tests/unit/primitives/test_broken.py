@@ -50,7 +50,7 @@ async def test_a_watch_of_a_map_ends_with_the_reason() -> None:
             await it.map(0).get("a")
 
 
-async def test_who_holds_a_lock_has_lost_it_and_who_waits_hears_why() -> None:
+async def test_a_machine_fault_fails_the_locks_holder_and_its_waiters() -> None:
     async with rig(3) as it, anyio.create_task_group() as tasks:
         one, two = (Lock(it.clients[number].resource("l", "lock")) for number in (0, 1))
 
@@ -69,7 +69,7 @@ async def test_who_holds_a_lock_has_lost_it_and_who_waits_hears_why() -> None:
         assert lost.value.cause == "broken"
 
 
-async def test_who_waits_for_a_counter_hears_why() -> None:
+async def test_a_machine_fault_fails_the_counters_waiters() -> None:
     async with rig(2) as it, anyio.create_task_group() as tasks:
 
         async def wait() -> None:

@@ -83,7 +83,7 @@ def run(kind: type[Machine], seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)
 @pytest.mark.rotating
-def test_it_does_not_fail_can_be_saved_and_counts_what_it_stores(kind: type[Machine]) -> None:
+def test_extreme_arguments_break_no_machine_snapshot_or_size_count(kind: type[Machine]) -> None:
     for seed in range(SEEDS):
         try:
             run(kind, seed)

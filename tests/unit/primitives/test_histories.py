@@ -58,7 +58,9 @@ def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str
 
 @pytest.mark.parametrize(("machine", "config"), CASES)
 @pytest.mark.rotating
-def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) -> None:
+def test_each_machine_passes_check_machine_with_lowered_bounds(
+    machine: type[Machine], config: dict[str, Any]
+) -> None:
     """Reproduces an election that could not be restored with as many filters as it had taken."""
     operations = with_queries(machine)
     for seed in range(scaled(1, 4)):
@@ -76,7 +78,7 @@ def takes_requests(machine: type[Machine]) -> bool:
     ("machine", "config"), [one for one in CASES if takes_requests(one.values[0])]
 )
 @pytest.mark.rotating
-def test_so_it_is_where_requests_are_some_of_several(
+def test_each_machine_passes_check_machine_with_wait_any_requests(
     machine: type[Machine], config: dict[str, Any]
 ) -> None:
     """Reproduces a topic that broke when another claim of the same choice had been granted."""

@@ -48,7 +48,7 @@ def test_a_get_that_asyncio_cancels_at_any_moment_loses_no_item(among_others: bo
 
 
 @pytest.mark.parametrize("kind", ["lock", "barrier"])
-def test_who_asks_by_name_just_behind_a_deletion_leaves_no_ghost(kind: str) -> None:
+def test_a_request_that_races_with_a_deletion_leaves_no_holder_or_waiter(kind: str) -> None:
     """The second request makes a new resource, and is then ended with the old one's last event."""
 
     async def ask(proxy: Any, after_s: float, deleted: list[float]) -> None:
@@ -663,7 +663,7 @@ WITHOUT_A_CONDITION: dict[str, Callable[[folkmoot.Cluster], tuple[Any, ...]]] = 
 
 
 @pytest.mark.parametrize("name", WITHOUT_A_CONDITION)
-def test_what_has_no_condition_refuses_no_transaction_though_it_changes_nothing(name: str) -> None:
+def test_an_unconditional_write_without_effect_does_not_reject_a_transaction(name: str) -> None:
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         called = WITHOUT_A_CONDITION[name](a)
         for _ in range(3):

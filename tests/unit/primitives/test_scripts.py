@@ -22,7 +22,7 @@ def test_script(machine: type[Machine], path: Path, rewrite: bool) -> None:
     check_script(machine, path, rewrite)
 
 
-def test_what_operations_do_is_known() -> None:
+def test_exactly_the_operator_commands_need_the_admin_permission() -> None:
     """Who may do what goes by this: a new one that takes from others is marked `operates`."""
     operating = {
         f"{machine.type_name}.{name}"

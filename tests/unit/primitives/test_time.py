@@ -31,7 +31,7 @@ DAY_S = 86_400
         pytest.param([5, 47], 10, 40, id="several have passed"),
     ],
 )
-async def test_which_occurrence_fires(
+async def test_a_schedule_picks_the_due_occurrence_after_clock_changes(
     monkeypatch: pytest.MonkeyPatch, times: list[float], due: float, fires: float
 ) -> None:
     monkeypatch.setattr(schedule, "LOOK_S", 0)
@@ -75,7 +75,9 @@ async def test_durations_of_nothing(cluster) -> None:
         cluster.rate_limiter("mails", rate=1, per=0)
 
 
-async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_path: Path) -> None:
+async def test_grants_of_a_killed_embedded_server_are_free_at_the_next_start(
+    tmp_path: Path,
+) -> None:
     """Reproduces a script for cron that found the lock held, at each of its short runs."""
     async with folkmoot.open(tmp_path / "data") as cluster:
         await cluster.queue("jobs").put("job")
@@ -89,7 +91,7 @@ async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_p
             assert await cluster.queue("jobs").get() == "job"
 
 
-async def test_but_not_what_it_has_offered_to_the_next_one(tmp_path: Path) -> None:
+async def test_a_lock_offered_for_hand_over_survives_an_embedded_restart(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path) as old:
         await old.lock("nightly").acquire()
         async with old.hand_over() as offer:

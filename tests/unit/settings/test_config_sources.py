@@ -126,7 +126,7 @@ def test_every_field_of_every_class_is_a_setting_and_can_come_from_the_environme
         ("[[members]]\nnode = 1", "a member has no setting node; did you mean node_id?"),
     ],
 )
-def test_what_is_wrong_in_a_file_is_told_with_its_place(text: str, said: str) -> None:
+def test_an_invalid_setting_in_a_file_is_reported_with_the_file_name(text: str, said: str) -> None:
     assert said in message(text)
     assert "moot.toml" in message(text)
 
@@ -150,7 +150,9 @@ def test_a_rule_between_fields_names_the_origin_of_each() -> None:
         ({"FOLKMOOT_MEMBERS": "1=a:1,b:0"}, "address 'b:0' needs a fixed port"),
     ],
 )
-def test_what_is_wrong_in_the_environment_is_told(environment: dict[str, str], said: str) -> None:
+def test_an_invalid_environment_variable_is_reported(
+    environment: dict[str, str], said: str
+) -> None:
     assert said in message(environment=environment)
 
 
@@ -204,14 +206,14 @@ def test_an_assignment_that_is_none_is_refused(flag: str) -> None:
     assert flag in message(flag=flag)
 
 
-def test_what_is_shown_can_be_read_again() -> None:
+def test_the_printed_configuration_can_be_loaded_again() -> None:
     loaded = build(from_document(FILE + "\n[storage]\nfsync = false", "moot.toml"))
     for origin in (False, True):
         again = build(from_document(as_toml(loaded, origin=origin), "shown"))
         assert (again.node, again.client) == (loaded.node, loaded.client)
 
 
-def test_there_is_no_second_list_of_settings() -> None:
+def test_the_loader_does_not_define_settings_itself() -> None:
     assert "heartbeat_s" not in vars(config_sources)
 
 

@@ -20,7 +20,7 @@ def election():
         yield cluster.election("e")
 
 
-def test_it_is_a_candidate_from_its_first_use(election):
+def test_a_campaign_starts_at_its_first_use(election):
     campaign = election.campaign(value="me")
     assert election.leader() is None
     term = campaign.wait_elected(timeout=5)
@@ -55,7 +55,7 @@ def test_a_job_can_close_its_campaign(election):
     assert election.leader() is None
 
 
-def test_it_shows_its_state_and_warns_if_it_is_never_started(election):
+def test_a_campaign_shows_its_state_and_warns_if_it_is_never_started(election):
     with pytest.warns(RuntimeWarning, match="never started"):
         election.campaign(on_elected=print)
     campaign = election.campaign(on_elected=bool)

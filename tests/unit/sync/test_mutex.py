@@ -26,7 +26,7 @@ def test_a_mutex_and_a_lock_of_one_name_exclude_each_other(cluster):
         elsewhere(lock.acquire_nowait)
 
 
-def test_its_grant_is_a_fence(cluster):
+def test_the_grant_of_a_mutex_can_fence_writes(cluster):
     mutex = cluster.mutex("a")
     with mutex as held:
         assert held is mutex.grant

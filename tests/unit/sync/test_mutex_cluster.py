@@ -191,7 +191,9 @@ def test_an_offer_includes_the_mutex_session_only_if_that_has_grants(shared_url,
 @pytest.mark.rotating
 @pytest.mark.parametrize("lifetime", ["heartbeat", "process"])
 @pytest.mark.parametrize("second_is", ["closed", "dropped"])
-def test_it_is_held_until_the_last_copy_is_closed(shared_url, name, lifetime, second_is):
+def test_a_mutex_is_held_until_the_last_copy_of_its_cluster_is_closed(
+    shared_url, name, lifetime, second_is
+):
     with folkmoot.sync.open(shared_url, session_lifetime=lifetime) as cluster:
         job, lock = pickle.dumps((cluster, cluster.mutex(name))), cluster.lock(name)
         (first, unused), (second, mutex) = pickle.loads(job), pickle.loads(job)

@@ -284,7 +284,9 @@ def test_lost_jobs_run_alone_among_all_clusters_of_a_process(url):
 
 
 @pytest.mark.parametrize("arguments", [(), (None,)])
-def test_none_is_no_key_and_still_discards_all_dead_letters(jobs, arguments, monkeypatch):
+def test_key_none_means_no_key_and_discard_none_discards_all_dead_letters(
+    jobs, arguments, monkeypatch
+):
     monkeypatch.setattr(unapplied, "_logged", {})
     for value in range(3):
         jobs.put(value, key=None)

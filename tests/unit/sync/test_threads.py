@@ -481,7 +481,7 @@ def test_multiprocessing_may_still_be_loading(monkeypatch: pytest.MonkeyPatch) -
     assert len(ended) == 1
 
 
-def test_what_cannot_be_sent_to_another_process_says_so(cluster: folkmoot.sync.Cluster) -> None:
+def test_pickling_an_in_process_cluster_raises_usage_error(cluster: folkmoot.sync.Cluster) -> None:
     with pytest.raises(folkmoot.UsageError, match="in this process"):
         pickle.dumps(cluster)
     with pytest.raises(folkmoot.UsageError, match="in this process"):

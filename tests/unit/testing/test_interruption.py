@@ -95,7 +95,7 @@ def test_a_step_that_never_ends_is_interrupted(
     assert "block" in [entry.name for entry in caught.traceback]
 
 
-def test_what_swallows_everything_is_given_up(
+def test_an_interrupt_abandons_a_task_that_swallows_every_exception(
     error: type[BaseException], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def deaf() -> None:

@@ -165,7 +165,7 @@ class Careless(Shelf):
 
 
 @pytest.mark.parametrize("what", ["deadline", "key", "kind", "deep", "large"])
-async def test_what_breaks_a_resource_fails_here_as_well(what: str) -> None:
+async def test_the_harness_fails_on_mistakes_that_would_break_a_resource(what: str) -> None:
     with pytest.raises((TypeError, folkmoot.UsageError, BadAnswer)):
         MachineHarness(Careless).command(1, Careless.do, what)
     async with folkmoot.open("memory://", machines=[Careless]) as cluster:
@@ -176,7 +176,9 @@ async def test_what_breaks_a_resource_fails_here_as_well(what: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "event"), [(kit.WaitingMachine, "done"), (kit.HeldMachine, "grant")]
 )
-def test_what_the_kit_says_itself_is_taken(kind: Any, event: str) -> None:
+def test_a_machine_cannot_publish_an_event_that_its_base_class_reserves(
+    kind: Any, event: str
+) -> None:
     class Loud(kind):  # type: ignore[misc]
         type_name = "test.loud"
 
@@ -255,13 +257,13 @@ def test_queries_without_arguments_and_cuts_are_tried_unasked() -> None:
 @pytest.mark.parametrize(
     "hook", ["owned_by", "watches_of", "has_claim", "holds_grant", "count_claims"]
 )
-def test_what_servers_ask_is_compared(hook: str) -> None:
+def test_check_machine_compares_hook_results_after_a_restore(hook: str) -> None:
     kind = type("Asked", (Remembering,), {hook: lambda self, *_: bool(self.last)})
     with pytest.raises(AssertionError, match=f"restored, {hook} answers"):
         check_machine(kind, operations)
 
 
-def test_what_a_restore_loses_is_found_where_only_a_question_shows_it() -> None:
+def test_check_machine_finds_lost_state_that_only_a_query_reveals() -> None:
     def asking(random: Random, number: int) -> list[tuple[str, list[Any]]]:
         return [*operations(random, number), ("was_last", [random.choice("abc")])]
 
@@ -371,7 +373,7 @@ def test_a_machine_of_ones_own_can_be_simulated() -> None:
 
 
 @pytest.mark.folkmoot(seeds=1, machines=[Shelf])
-async def test_and_the_marker_names_it(folkmoot_simulation: object) -> None:
+async def test_the_marker_registers_a_custom_machine(folkmoot_simulation: object) -> None:
     async with folkmoot.open() as cluster:
         assert await cluster.resource(Shelf, "s").command(Shelf.put, "a", 1)
 

@@ -212,7 +212,7 @@ def test_a_failure_tells_the_story() -> None:
     assert "count-1 is paused for 2.0 s" in note
 
 
-def test_what_a_process_raises_comes_out() -> None:
+def test_finish_raises_the_exception_of_a_failed_process() -> None:
     async def fail(error: type[Exception]) -> None:
         raise error("as asked")
 
@@ -274,7 +274,7 @@ def test_an_error_comes_out_before_the_wait_that_it_causes_and_once() -> None:
     simulate(test)
 
 
-def test_it_ends_after_servers_were_killed_whose_logs_have_moved_on(
+def test_a_simulation_ends_cleanly_after_a_kill_and_a_compaction(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Reproduces an end that waited for ever for a killed server."""
@@ -331,7 +331,7 @@ def test_a_session_with_a_timeout_of_its_own_expires_as_well() -> None:
     simulate(test)
 
 
-def test_who_is_killed_is_not_waited_for() -> None:
+def test_waiting_for_a_killed_process_does_not_hang() -> None:
     """Reproduces a test that hung, in real time, with whoever awaited a killed process."""
 
     async def test(simulation: Simulation) -> None:
@@ -346,7 +346,9 @@ def test_who_is_killed_is_not_waited_for() -> None:
     simulate(test)
 
 
-def test_what_works_in_threads_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_simulation_refuses_the_sync_api_and_regular_functions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a test that hung for ever, and one that passed though nothing had run."""
     monkeypatch.setenv("FOLKMOOT_URL", "folkmoot://127.0.0.1:1")
     before = folkmoot.sync.open()
@@ -365,7 +367,7 @@ def test_what_works_in_threads_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
         simulate(partial(test, function=lambda: None))
 
 
-def test_what_nobody_waited_for_comes_out_and_says_where() -> None:
+def test_the_exception_of_an_unawaited_process_is_raised_with_its_traceback() -> None:
     """Reproduces a test that passed though its program had failed, and errors without a line."""
 
     async def fail() -> None:
@@ -391,7 +393,7 @@ def test_what_nobody_waited_for_comes_out_and_says_where() -> None:
     simulate(expect)
 
 
-def test_who_does_not_end_is_named() -> None:
+def test_the_timeout_of_finish_names_the_running_process() -> None:
     async def test(simulation: Simulation) -> None:
         simulation.start(asyncio.sleep, 100, name="slow")
         with pytest.raises(TimeoutError, match="'slow': running> has not ended within 10 s"):
@@ -400,7 +402,7 @@ def test_who_does_not_end_is_named() -> None:
     simulate(test)
 
 
-def test_it_needs_virtual_time() -> None:
+def test_a_simulation_requires_virtual_time() -> None:
     async def main() -> None:
         async with Simulation(0):
             pytest.fail("entered")

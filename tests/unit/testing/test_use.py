@@ -6,7 +6,7 @@ import folkmoot.sync
 from folkmoot.testing.plugin import _use_of
 
 
-def test_to_let_go_of_a_resource_is_no_use() -> None:
+def test_closing_a_dropped_resource_does_not_count_as_using_the_cluster() -> None:
     """Reproduces a warning for a resource that was dropped before a test, and closed during it."""
     with folkmoot.sync.open("memory://") as cluster:
         client = cluster.session().cluster.client

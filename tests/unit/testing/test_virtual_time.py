@@ -46,7 +46,7 @@ def test_time_stands_still_for_threads() -> None:
 
 
 @pytest.mark.slow
-def test_what_waits_for_nothing_is_told() -> None:
+def test_a_wait_that_can_never_end_raises_runtime_error() -> None:
     async def main() -> None:
         await asyncio.Event().wait()
 
@@ -107,7 +107,7 @@ def test_after_a_pause_comes_first_what_was_about_to_happen() -> None:
     run(main)
 
 
-def test_who_looks_again_and_again_sees_time_pass() -> None:
+def test_virtual_time_advances_during_a_busy_loop() -> None:
     async def main() -> None:
         loop, done = asyncio.get_running_loop(), list[int]()
         loop.call_later(0.1, done.append, 1)

@@ -50,7 +50,7 @@ def test_addresses(address: str, host: str, port: int) -> None:
         ("host:" + "9" * 5000, "is not a number"),
     ],
 )
-def test_what_is_no_address_is_named(address: str, what: str) -> None:
+def test_an_invalid_address_is_named_with_the_reason(address: str, what: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_address(address)
     assert what in str(caught.value)

@@ -43,7 +43,9 @@ async def test_only_a_listener_that_asks_for_it_lets_it_in(tmp_path: Path, anony
 @pytest.mark.parametrize(
     ("host", "cluster", "why"), [("server", "there", "'there'"), ("client", "here", "not a server")]
 )
-async def test_it_checks_the_server(tmp_path: Path, host: str, cluster: str, why: str) -> None:
+async def test_a_client_with_a_token_verifies_the_servers_certificate(
+    tmp_path: Path, host: str, cluster: str, why: str
+) -> None:
     world = World("tls")
     async with world.link_transport(host) as server, with_token(tmp_path, cluster) as client:
         listener = await server.listen(
@@ -54,7 +56,9 @@ async def test_it_checks_the_server(tmp_path: Path, host: str, cluster: str, why
 
 
 @pytest.mark.parametrize("opening", [folkmoot.open, folkmoot.sync.open])
-def test_it_needs_tls_and_its_form(opening: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_needs_tls_and_a_cluster_prefix(
+    opening: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for token, why in (f"here:{SECRET}", "over TLS only"), (SECRET, "CLUSTER:SECRET"):
         with pytest.raises(ConfigError, match=why) as raised:
             opening("folkmoot://127.0.0.1", token=token)
@@ -63,7 +67,7 @@ def test_it_needs_tls_and_its_form(opening: Any, monkeypatch: pytest.MonkeyPatch
     opening("folkmoots://127.0.0.1", tls="folder")
 
 
-def test_it_is_never_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_is_hidden_in_output_and_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FOLKMOOT_TLS_TOKEN", f"here:{SECRET}")
     options = Options()
     assert options.load().client.tls.token == f"here:{SECRET}"

@@ -67,7 +67,7 @@ def test_plain_data_comes_back(value: Any) -> None:
 
 @pytest.mark.slow
 @given(PLAIN)
-def test_as_many_parts_as_are_allowed_are_taken_and_no_more(value: Any) -> None:
+def test_the_limit_on_parts_is_exact(value: Any) -> None:
     if depth_of(value) > DEPTH_MAX:
         return
     data, parts = pack(value), count_parts(value)
@@ -228,7 +228,7 @@ def test_keys_are_not_interned_where_they_would_never_be_freed(padding: int) -> 
 
 
 @pytest.mark.parametrize("padding", [0, 1000])
-def test_nor_when_they_are_packed(padding: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_packing_does_not_leak_map_keys(padding: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`pack` decodes what it has made, to check it."""
     allowed: list[int] = []
 
@@ -261,13 +261,15 @@ def test_without_msgpacks_parser_in_c_the_same_is_refused(
     "value",
     [nested(DEPTH_MAX), nested(DEPTH_MAX - 1, {"a": 1}), [b"x" * 600, nested(DEPTH_MAX - 1)]],
 )
-def test_as_deep_as_allowed_is_allowed(value: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nesting_up_to_the_depth_limit_is_accepted(
+    value: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert unpack(pack(value)) == value
     monkeypatch.setattr(codec, "_FILLER", b"")
     assert unpack(pack(value)) == value
 
 
-def test_what_looks_like_a_nan_inside_of_bytes_is_allowed() -> None:
+def test_bytes_that_look_like_a_nan_are_accepted() -> None:
     value = [b"\xcb\x7f\xf8" + bytes(6), math.inf, -math.inf, "k", {b"\xca\xff\xff": 1}]
     assert unpack(pack(value)) == value
 

@@ -73,7 +73,7 @@ def test_the_log_goes_on_without_descriptors(tmp_path: Path) -> None:
         files.close()
 
 
-def test_where_even_the_spare_ones_are_gone_it_says_so(tmp_path: Path) -> None:
+def test_running_out_of_spare_descriptors_raises_storage_error(tmp_path: Path) -> None:
     files = DirectoryFiles(tmp_path)
     files.lock()
     try:

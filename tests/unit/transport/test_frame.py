@@ -131,7 +131,7 @@ def test_memory_and_work_are_linear_in_a_trickling_frame(piece_bytes: int) -> No
     assert peak < 4 * len(data), f"{peak} bytes for a frame of {len(data)}"
 
 
-def test_what_is_announced_but_not_sent_costs_nothing() -> None:
+def test_a_frame_header_alone_allocates_no_buffer() -> None:
     readers = [FrameReader(1 << 30) for _ in range(100)]
     tracemalloc.start()
     try:

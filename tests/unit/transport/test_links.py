@@ -91,7 +91,7 @@ async def test_a_link_says_who_is_there(world: World) -> None:
         assert pair.far.remote in repr(pair.far)
 
 
-async def test_what_is_sent_in_one_turn_leaves_as_one_write_and_arrives_in_bulk(
+async def test_frames_sent_in_one_turn_share_one_write_and_arrive_together(
     world: World,
 ) -> None:
     async with world.pair() as pair:
@@ -435,7 +435,7 @@ async def test_an_address_is_listened_on_once(world: World) -> None:
             await pair.server.listen(pair.listener.address, Notes().on_link, frame_bytes_max=100)
 
 
-async def test_what_is_no_address_is_refused(world: World) -> None:
+async def test_connect_and_listen_refuse_an_invalid_address(world: World) -> None:
     async with world.pair() as pair:
         with pytest.raises(ConfigError, match="'nonsense' has no port"):
             await pair.client.connect("nonsense", Notes(), frame_bytes_max=100)

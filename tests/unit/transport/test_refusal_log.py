@@ -7,7 +7,7 @@ import pytest
 from folkmoot.transport.refusal_log import LINES_PER_REASON_MAX, LINES_S, RefusalLog
 
 
-def test_it_speaks_again_after_a_minute_and_tells_what_it_left_out(
+def test_logging_resumes_after_a_minute_and_counts_the_omitted_refusals(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     log = RefusalLog(logging.getLogger("refusals"))

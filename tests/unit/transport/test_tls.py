@@ -86,7 +86,7 @@ def test_the_first_end_of_an_authority_is_warned_of(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("count", "size"), [(ANONYMOUS_RECORDS_MAX, 1), (2, 5000)])
 @pytest.mark.parametrize("is_known", [False, True])
-def test_who_has_proved_nothing_may_send_little(
+def test_an_unauthenticated_peer_can_send_only_a_few_records(
     tmp_path: Path, count: int, size: int, is_known: bool
 ) -> None:
     """Reproduces 290 strangers that deposed a leader with records of one byte."""

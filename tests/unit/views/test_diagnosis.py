@@ -31,7 +31,7 @@ RULES: dict[Callable[..., Finding], dict[tuple[Any, ...], int]] = {
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_whatever_is_wrong_has_advice(rule: Callable[..., Finding]) -> None:
+def test_every_diagnosed_problem_has_advice(rule: Callable[..., Finding]) -> None:
     for facts, state in RULES[rule].items():
         assert (rule(*facts).state, bool(rule(*facts).advice)) == (state, state > 0), facts
 

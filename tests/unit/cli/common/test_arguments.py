@@ -44,7 +44,7 @@ def test_the_options_of_a_guarded_command_are_its_own(name: str, words: str, gua
 
 
 @pytest.mark.parametrize("words", ["s -n3", "-n3 s", "-n 3 -"])
-def test_they_are_its_own_behind_a_short_option_with_its_value(words: str) -> None:
+def test_a_short_options_value_does_not_start_the_child_command(words: str) -> None:
     found = parsed("semaphore", *words.split(), "echo", "a", "--json", "b")
     assert (found["permits"], found["command"]) == (3, ("echo", "a", "--json", "b"))
 
@@ -84,7 +84,7 @@ def test_an_option_that_is_mistyped_is_no_value(words: list[str], said: str) -> 
         (["get", "m", "\udcff"], "'\\udcff' is not valid UTF-8"),
     ],
 )
-def test_what_is_no_number_or_no_name_is_told_in_plain_words(words: list[str], said: str) -> None:
+def test_invalid_numbers_and_names_get_a_clear_error(words: list[str], said: str) -> None:
     with pytest.raises(click.BadParameter) as raised:
         parsed(*words)
     assert said in raised.value.format_message()

@@ -15,7 +15,7 @@ from folkmoot.cli.common.blocked_output import STDERR, STDOUT, written_by_thread
 
 
 @pytest.mark.parametrize(("padding", "kept"), [(11, 1 << 14), (1 << 18, 4)])
-def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
+def test_blocked_output_is_written_in_one_call_and_dropped_lines_are_counted(
     monkeypatch: pytest.MonkeyPatch, padding: int, kept: int
 ) -> None:
     """A write for each line would fall behind a busy event loop, although somebody reads."""
@@ -39,7 +39,9 @@ def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
     assert b"5 messages were dropped" in writes[-1]
 
 
-def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_stream_accepts_text_and_bytes_and_outlives_its_block(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     """Reproduces a log that one `click.echo` ended for good."""
     with written_by_thread(STDERR):
         kept = sys.stderr
@@ -50,7 +52,9 @@ def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture
     assert capfd.readouterr().err == "one\ntwo\n\\ud800\nat exit\n"
 
 
-def test_what_was_written_makes_room_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_written_output_no_longer_counts_towards_the_buffer_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     written = threading.Semaphore(0)
     monkeypatch.setattr(blocked_output, "_write_all", lambda *_: written.release())
     with written_by_thread(STDERR):

@@ -48,7 +48,7 @@ def test_another_one_on_the_path_is_not_meant(
     assert typed("folkmoot up") == ".venv/bin/folkmoot up"
 
 
-def test_as_a_module_it_is_called_by_the_script_beside_python_or_as_one(
+def test_hints_of_a_module_run_name_the_script_if_it_exists(
     script: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["/somewhere/folkmoot/cli/__main__.py"])

@@ -47,7 +47,7 @@ def test_a_module_in_the_current_folder_is_found() -> None:
         ("limiter_lacking:TokenBucket", "cannot be imported: No module named 'no_such_module'"),
     ],
 )
-def test_what_is_wrong_is_said(text: str, said: str) -> None:
+def test_an_invalid_machine_option_is_named_with_the_reason(text: str, said: str) -> None:
     with pytest.raises(UsageError) as raised:
         load_machine(text)
     assert str(raised.value).startswith(f"--machine {text}: ")

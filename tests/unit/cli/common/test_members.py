@@ -22,7 +22,7 @@ def test_lag_is_what_a_member_has_not_applied_or_what_one_that_is_away_has_not_g
     assert [member.lag for member in view(answer(1, "leader", 2)).members] == [0, 3, None]
 
 
-def test_of_two_that_lead_the_one_with_the_higher_term_counts() -> None:
+def test_the_leader_with_the_higher_term_is_reported() -> None:
     found = view(answer(1, "leader", 2), answer(2, "leader", 3))
     assert found.leader is not None
     assert found.leader.node_id == 2
@@ -35,7 +35,7 @@ def test_without_a_leader_the_best_informed_speaks() -> None:
     assert found.best["node_id"] == 2
 
 
-def test_everybody_up_is_healthy() -> None:
+def test_a_cluster_with_all_members_up_is_healthy() -> None:
     assert (
         view(*(answer(n, "leader" if n == 1 else "follower", 1) for n in (1, 2, 3))).health
         == "healthy"

@@ -99,7 +99,7 @@ def test_durations_have_their_unit() -> None:
     ]  # fmt: skip
 
 
-def test_neither_a_label_nor_json_has_what_a_terminal_obeys() -> None:
+def test_labels_and_json_escape_terminal_control_characters() -> None:
     evil = "\x1b[2J\n\x9b\u202e\U000e0001 \u00e9"
     file = Terminal()
     Output(as_json=False, file=file).field(evil, 1)

@@ -37,6 +37,6 @@ def test_the_wider_the_more_columns() -> None:
     assert "clients at" in status(70)
 
 
-def test_what_cannot_be_left_out_is_wrapped() -> None:
+def test_a_required_column_is_wrapped_to_fit_the_terminal() -> None:
     table = FittingTable({"name": "name"}, [{"name": "abcdefghij" * 3}])
     assert "".join(line.strip() for line in drawn(table, 20)[2:]) == "abcdefghij" * 3

@@ -85,7 +85,7 @@ def test_the_value_that_is_replaced_decides_in_a_map_of_many_kinds(
         ),
     ],
 )
-def test_what_is_no_such_value_is_refused_with_what_to_write(
+def test_a_value_of_another_type_than_the_stored_one_is_refused_with_a_remedy(
     replaced: Any, typed: str, said: str
 ) -> None:
     values = like("x", 1, replaced).instead_of("k", pack(replaced))
@@ -150,7 +150,9 @@ def test_a_flag_that_is_switched_off_is_told_to_be_a_text() -> None:
         (([1],), "NaN", "holds lists, but 'NaN'"),
     ],
 )
-def test_what_programs_could_not_read_is_refused(samples: Any, typed: str, there: str) -> None:
+def test_a_value_of_another_type_than_the_resources_values_is_refused(
+    samples: Any, typed: str, there: str
+) -> None:
     with pytest.raises(UsageError, match="--type") as refused:
         like(*samples).parse(typed.encode(), None)
     assert there in str(refused.value)
@@ -160,7 +162,7 @@ def test_what_programs_could_not_read_is_refused(samples: Any, typed: str, there
     ("type_", "typed", "value"),
     [("text", "5", "5"), ("int", "5", 5), ("json", "[5]", [5]), ("bytes", "5", b"5")],
 )
-def test_what_is_said_to_be_of_a_type_is(type_: Type, typed: str, value: Any) -> None:
+def test_an_explicit_type_overrides_the_inferred_one(type_: Type, typed: str, value: Any) -> None:
     assert like({"n": 1}).parse(typed.encode(), type_) == value
 
 
@@ -174,7 +176,9 @@ def test_what_is_said_to_be_of_a_type_is(type_: Type, typed: str, value: Any) ->
         ("json", b"[" * 5000 + b"]" * 5000, "too deep"),
     ],
 )
-def test_what_is_not_of_that_type_is_refused(type_: Type, typed: bytes, said: str) -> None:
+def test_a_value_that_does_not_match_the_explicit_type_is_refused(
+    type_: Type, typed: bytes, said: str
+) -> None:
     with pytest.raises(UsageError, match=said):
         like().parse(typed, type_)
 
@@ -191,7 +195,7 @@ def test_the_codec_is_found_out_and_one_odd_value_does_not_matter() -> None:
         assert TypedValues.like("", samples).codec == codec
 
 
-def test_what_cannot_be_decoded_is_shown_as_its_bytes() -> None:
+def test_an_undecodable_value_is_shown_as_bytes() -> None:
     texts = like("a")
     assert texts.read(pack([1])) == [1]
     assert texts.read(b'{"n": 1}') == {"n": 1}, "written by another codec"

@@ -236,7 +236,7 @@ def test_yaml_is_parsed_one_key_at_a_time_with_progress():
     assert len(set(reports)) >= 50
 
 
-def test_what_a_dump_loses_is_reported(load, shell, application):
+def test_importing_an_etcd_dump_warns_of_lost_leases_and_binary_values(load, shell, application):
     load("-", json.dumps(etcd((b"a", {"value": b64(b"\xff"), "lease": 7}))), "--format etcd")
     assert "will not expire" in shell.stderr
     assert "as bytes" in shell.stderr

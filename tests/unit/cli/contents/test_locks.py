@@ -42,7 +42,7 @@ def test_a_circle_that_was_not_seen_is_drawn_all_the_same() -> None:
     assert len([*draw(locks, tasks)]) == 4
 
 
-async def test_what_is_found() -> None:
+async def test_the_lock_listing_has_the_holders_and_waiters_of_held_resources() -> None:
     async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
         room, book = cluster.semaphore("room", permits=2), cluster.read_write_lock("book")
         await cluster.map("stock").set("apples", 1)

@@ -38,6 +38,6 @@ def test_problems_with_the_worst_first(said: dict[str, Any], states: list[State]
     assert [state for state, *_ in problems_of(view(**said), MEASURES)] == states
 
 
-def test_none_lifts_a_limit_in_either_direction() -> None:
+def test_a_threshold_of_none_disables_an_upper_or_lower_limit() -> None:
     measures = with_limits({State.WARNING: ("disk=none", "clients=none")})
     assert not problems_of(view(connections=80, storage=TIGHT), measures)

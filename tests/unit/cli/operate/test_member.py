@@ -99,7 +99,7 @@ def test_a_change_that_was_lost_with_its_leader_is_asked_for_again(
     assert "the leader changed" in capsys.readouterr().err
 
 
-def test_what_a_member_says_of_itself_does_not_refuse_a_change(
+def test_a_member_change_is_retried_unless_the_roles_changed_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Reproduces a change that was refused because a server had just started."""

@@ -21,7 +21,7 @@ LOCAL = NodeConfig(client_address="127.0.0.2:1", peer_address="localhost:2")
         attrs.evolve(LOCAL, peer_address="192.0.2.1:2"),
     ],
 )
-async def test_it_refuses_or_warns(
+async def test_a_public_address_without_tls_is_refused_unless_insecure_is_set(
     config: NodeConfig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pytest.raises(ConfigError, match=r"tls\.insecure = true"):
@@ -32,11 +32,13 @@ async def test_it_refuses_or_warns(
     assert "TLS is not configured" in caplog.text
 
 
-async def test_where_it_listens_is_what_counts(caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_plain_text_check_uses_the_listening_address(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     await check_plain_text(attrs.evolve(LOCAL, peer_address="192.0.2.1:2", peer_listen="[::1]:2"))
     assert not caplog.messages
 
 
-def test_a_text_is_no_permission() -> None:
+def test_insecure_rejects_a_string() -> None:
     with pytest.raises(ConfigError, match="True or False"):
         TlsConfig(insecure="false")  # type: ignore[arg-type]

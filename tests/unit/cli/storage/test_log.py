@@ -25,7 +25,7 @@ def damage(path: Path, at: int) -> None:
     path.write_bytes(data)
 
 
-def test_what_is_there_is_shown(directory: Path) -> None:
+def test_log_inspect_describes_the_directory_without_changing_it(directory: Path) -> None:
     before = contents(directory)
     found = json.loads(cli(["log", "inspect", directory, "--json"]).out)
     assert found["node_id"] == 1
@@ -100,7 +100,7 @@ def test_a_process_that_has_it_is_told_and_not_disturbed(directory: Path) -> Non
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
-def test_what_is_no_data_directory_is_told(command: str, tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_data_directory_is_a_usage_error(command: str, tmp_path: Path) -> None:
     assert "is not a Folkmoot data directory" in cli(["log", command, tmp_path], ExitCode.USAGE).err
     cli(["log", command, str(tmp_path / "none")], ExitCode.USAGE)
     assert not (tmp_path / "none").exists()

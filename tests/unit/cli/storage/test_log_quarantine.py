@@ -171,7 +171,7 @@ def test_a_member_that_runs_is_not_marked(
     assert not (stopped.directories[1] / NAME).exists()
 
 
-def test_what_is_to_be_typed_is_short_for_a_command_and_quoted_for_the_rest() -> None:
+def test_the_printed_quarantine_command_is_quoted_for_the_shell() -> None:
     assert command_line("d", 7, 3, "'add'") == "folkmoot log quarantine d 7 3 add"
     line = command_line("d", 7, 3, "on_deadline('a')")
     assert line == """folkmoot log quarantine d 7 3 'on_deadline('"'"'a'"'"')'"""

@@ -64,7 +64,7 @@ def test_the_state_at_an_entry_answers_as_a_cluster_does(world: Members, ask: As
     assert ask(three + 1, "inspect", "stock")["description"]["size"] == 1
 
 
-def test_it_tells_who_had_a_lock_then(world: Members, ask: Ask) -> None:
+def test_replay_shows_a_locks_holder_at_an_earlier_index(world: Members, ask: Ask) -> None:
     world.do([LOCK, "acquire", [1, None]])
     held = index_of(world)
     world.do([LOCK, "release", [held]])
@@ -74,7 +74,7 @@ def test_it_tells_who_had_a_lock_then(world: Members, ask: Ask) -> None:
     assert [one["what"] for one in found] == ["granted", "released"]
 
 
-def test_it_goes_by_time_as_well(world: Members, ask: Ask) -> None:
+def test_replay_accepts_a_time_instead_of_an_index(world: Members, ask: Ask) -> None:
     world.do([SOLD, "add", [3]])
     then = world.leader.replica.multiplexer.time
     world.now += 60
@@ -98,7 +98,7 @@ def test_a_time_within_an_outage_ends_before_the_next_leader(world: Members, ask
         assert ask(until, "explain", "invoice/1")["happenings"][-1]["what"] == last
 
 
-def test_what_was_done_together_is_never_there_in_part(world: Members, ask: Ask) -> None:
+def test_replay_never_shows_part_of_a_transaction(world: Members, ask: Ask) -> None:
     before = index_of(world)
     world.do([DIRECTORY, "together", [2]], [SOLD, "add", [3]], [STOCK, "set", ["pears", pack(5)]])
     assert [one["name"] for one in ask(before)] == ["shelf", "tally"]
@@ -107,7 +107,7 @@ def test_what_was_done_together_is_never_there_in_part(world: Members, ask: Ask)
         assert ask(until, "get", "stock", "pears")["value"] == 5
 
 
-def test_it_says_what_it_cannot_tell(world: Members, ask: Ask) -> None:
+def test_replay_refuses_writes_and_indexes_outside_the_log(world: Members, ask: Ask) -> None:
     world.do([SOLD, "add", [3]])
     last = index_of(world)
     assert ask(last + 9, "ls") == (

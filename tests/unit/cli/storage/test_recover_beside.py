@@ -63,7 +63,9 @@ def test_ctrl_c_in_a_machine_is_no_fault_of_it(
 
 
 @pytest.mark.usefixtures("data")
-def test_nor_is_one_that_has_made_something_else_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_that_causes_another_error_still_aborts_recover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a log that was cut off where a signal came between two entries."""
 
     def interrupted(*_: object) -> None:
@@ -93,7 +95,9 @@ def test_the_bump_is_the_one_that_is_given() -> None:
 
 
 @pytest.mark.usefixtures("data")
-def test_what_is_left_out_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recover_reports_the_broken_resources_that_it_omits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     let_maps_raise(monkeypatch, MemoryError)
     (left,) = json.loads(cli(f"{RECOVER} --json").out)["left_out"]
     assert "which is broken" in left

@@ -117,7 +117,7 @@ def stopping_at(world: Members, group: Group) -> int:
     return first + 1
 
 
-def test_what_is_before_an_entry_that_no_server_can_apply_is_saved(
+def test_an_offline_backup_ends_before_an_entry_that_cannot_be_applied(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     world = small_cluster()
@@ -165,7 +165,7 @@ def test_all_but_the_resources_whose_machine_is_lost_is_saved(lost: str, tmp_pat
     assert restore(path, tmp_path / "new", *served) == 0
 
 
-def test_what_is_before_an_entry_is_saved_where_that_is_asked_for(
+def test_save_before_omits_the_log_from_the_given_entry_on(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = directory.parent / "backup"
@@ -180,7 +180,7 @@ def test_what_is_before_an_entry_is_saved_where_that_is_asked_for(
     assert app.run(["snapshot", "save", "x", "--before", "7"]) == ExitCode.USAGE
 
 
-def test_what_is_in_it_is_shown(saved: Path) -> None:
+def test_snapshot_inspect_lists_the_backups_resources_and_metadata(saved: Path) -> None:
     found = json.loads(cli(["snapshot", "inspect", saved, "--json"]).out)
     by_name = {one["name"]: one for one in found["resources"]}
     assert by_name["shelf"]["entries"] == 10
@@ -215,7 +215,7 @@ def test_a_directory_is_made_of_it_for_its_configuration_only(
     assert not directory.with_name("new.restoring").exists()
 
 
-def test_it_is_the_same_again_and_another_with_another_bump(saved: Path) -> None:
+def test_the_restore_id_is_repeatable_and_depends_on_the_bump(saved: Path) -> None:
     """Only members that were restored alike form a cluster."""
     ids = []
     for number, bump in enumerate((1000, 1000, 2000)):
@@ -254,7 +254,9 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
         (["restore", "{0}/none", "--member", MEMBER, "--data-dir", "{0}/new"], "is not a file"),
     ],
 )
-def test_what_is_asked_wrongly_is_told(arguments: list[str], said: str, saved: Path) -> None:
+def test_invalid_snapshot_arguments_are_reported_and_write_nothing(
+    arguments: list[str], said: str, saved: Path
+) -> None:
     filled = [one.format(saved.parent) for one in arguments]
     captured = cli(["snapshot", *filled], ExitCode.USAGE)
     assert said in captured.err
@@ -354,7 +356,7 @@ def test_a_restore_that_fails_leaves_nothing_and_what_a_crash_left_is_cleared(
     assert app.run(["log", "verify", str(directory)]) == 0
 
 
-def test_somebody_elses_directory_in_the_way_is_left_alone(
+def test_restore_keeps_an_unrelated_directory_at_its_temporary_path(
     saved: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     left = saved.parent / "new.restoring"
@@ -427,7 +429,7 @@ def test_damage_in_the_log_before_the_snapshot_stops_no_rescue(tmp_path: Path) -
     assert save(directory.parent / "backup", directory) == 0
 
 
-def test_what_is_plain_stays_on_a_disk_of_its_own(
+def test_scratch_files_stay_inside_a_data_directory_that_is_a_mount_point(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("os.path.ismount", lambda path: path == directory)

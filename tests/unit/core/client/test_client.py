@@ -82,7 +82,7 @@ async def test_commands_and_queries() -> None:
         assert client.state is ConnectionState.CONNECTED
 
 
-async def test_what_tasks_issue_in_one_turn_leaves_as_one_frame() -> None:
+async def test_commands_issued_in_one_turn_share_one_frame() -> None:
     async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
@@ -164,7 +164,7 @@ async def test_a_name_that_is_none_is_refused(name: Any) -> None:
             client.resource(name, "counter")
 
 
-async def test_what_is_too_large_is_refused_before_it_is_sent() -> None:
+async def test_an_oversized_command_is_refused_before_it_is_sent() -> None:
     async with pair() as (client, server):
         with pytest.raises(TooLarge, match="513 bytes"):
             client.resource("n" * 513, "counter")
@@ -639,7 +639,7 @@ async def test_another_protocol_version_is_named_when_time_runs_out(monkeypatch)
             await client.wait_ready(timeout=0)
 
 
-async def test_what_comes_after_the_end_and_before_the_loop_has_noticed_is_refused() -> None:
+async def test_calls_raise_closed_error_as_soon_as_the_client_has_ended() -> None:
     """Reproduces a `folkmoot set` that waited for ever: the client had just ended by itself."""
     async with pair() as (client, _):
         await client.wait_ready()

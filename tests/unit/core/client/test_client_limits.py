@@ -110,7 +110,7 @@ def test_frames_have_no_more_lists_and_dicts_than_the_server_takes() -> None:
     assert "consist of 40001 lists, dicts and pairs of dicts; 32768 are allowed" in str(error)
 
 
-def test_what_must_be_sent_again_keeps_to_a_window_that_has_become_smaller() -> None:
+def test_resent_commands_respect_a_smaller_window() -> None:
     client = welcomed(session_window=6)
     target = client.opened()
     for _ in range(6):
@@ -131,7 +131,7 @@ def test_what_must_be_sent_again_keeps_to_a_window_that_has_become_smaller() -> 
     assert sequences(client)[3:] == [(8, 1)], "what is new comes behind all that is old"
 
 
-def test_what_a_smaller_frame_cannot_carry_ends_with_the_reason() -> None:
+def test_a_queued_command_over_the_servers_frame_limit_raises_too_large() -> None:
     client = Driver(ClientConfig())
     command = client.issue(client.target(), "add", b"x" * 5000)
     query = client.read(client.target(), Consistency.LINEARIZABLE)

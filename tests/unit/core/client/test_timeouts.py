@@ -279,7 +279,7 @@ def test_an_event_loop_that_stood_still_is_told_once_with_the_duration(
     assert "anyio.to_thread" in message
 
 
-def test_that_no_server_is_in_reach_is_logged_with_the_addresses_and_so_is_the_end_of_it(
+def test_an_outage_is_logged_with_the_addresses_and_so_is_the_reconnection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Reproduces a program that waited for ever for a mistyped address, and said nothing."""
@@ -324,7 +324,7 @@ def test_timeouts_are_told_once_in_time_and_what_is_done_does_not_pile_up() -> N
 
 
 @in_virtual_time
-async def test_who_was_cancelled_is_not_kept_until_his_timeout() -> None:
+async def test_a_cancelled_call_is_not_kept_until_its_timeout() -> None:
     """Each read that was given up stayed in memory for as long as it would have waited."""
     async with world() as (client, _, network):
         network.cut("client", "server")

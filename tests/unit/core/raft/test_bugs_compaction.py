@@ -39,7 +39,7 @@ def test_bug_a15_an_install_begins_no_candidacy_and_touches_no_vote() -> None:
     assert all(write.hard_state is None for write in server.writes)
 
 
-def test_bug_a15_when_the_leader_dies_meanwhile_an_election_comes_as_ever() -> None:
+def test_bug_a15_a_campaign_during_an_install_uses_the_snapshots_position() -> None:
     """It asks for votes with the log that it will have: the term is durable only after that."""
     server = follower()
     server.disk_is_held = True
@@ -69,7 +69,7 @@ def test_bug_b6_a_batch_across_the_end_of_the_snapshot_is_refused() -> None:
         server.step(2, append(1, (18, 1), (1, 4)))
 
 
-def test_bug_b7_an_install_claims_nothing_before_it_is_durable() -> None:
+def test_bug_b7_an_install_is_acknowledged_only_when_durable() -> None:
     server = Single(term=1, log=batches(*[(1, 1)] * 8))
     server.step(2, append(2, (8, 1), commit=3))
     assert (server.raft.durable_index, server.last.commit_index) == (8, 3)
@@ -83,7 +83,7 @@ def test_bug_b7_an_install_claims_nothing_before_it_is_durable() -> None:
     assert (reply.match_index, server.raft.durable_index) == (21, 21)
 
 
-def test_bug_b7_an_install_takes_back_what_waits_to_be_claimed() -> None:
+def test_bug_b7_an_install_drops_held_acknowledgements_of_the_old_log() -> None:
     """The leader of term 3 has other entries than the one of term 2 whose append is not stored."""
     server = Single(term=2)
     server.step(2, append(2, (0, 0), (2, 1), commit=1))
@@ -128,7 +128,7 @@ def test_bug_b14_a_stale_reply_does_not_end_the_need_for_a_snapshot() -> None:
     assert server.raft.followers_below_log() == []
 
 
-def test_a_late_answer_below_the_start_is_no_offence() -> None:
+def test_a_late_acknowledgement_of_compacted_entries_is_accepted() -> None:
     """Reproduces a link that was closed over a match "inside a batch" that is merely gone."""
     server = in_office()
     for _ in range(5):
@@ -141,7 +141,7 @@ def test_a_late_answer_below_the_start_is_no_offence() -> None:
     assert (progress["state"], progress["match_index"]) == ("pipeline", 5)
 
 
-def test_a_late_refusal_below_the_start_asks_for_no_snapshot() -> None:
+def test_a_late_rejection_of_compacted_entries_triggers_no_snapshot() -> None:
     """It names what was missing when it was said; the follower has stored that since (bug B10)."""
     server = in_office()
     for _ in range(8):
@@ -212,7 +212,9 @@ def test_bug_d4_the_configuration_of_a_snapshot_holds_where_the_log_starts_earli
 
 @pytest.mark.parametrize("order", list(itertools.permutations([10, 20, 30])))
 @pytest.mark.parametrize("held", [False, True])
-def test_bug_e3_installs_in_any_order_never_go_back(order: list[int], held: bool) -> None:
+def test_bug_e3_installs_in_any_order_never_lower_the_commit_index(
+    order: list[int], held: bool
+) -> None:
     """With an append behind each; the disk finishes at once, or all in the end."""
     server = follower(2)
     server.disk_is_held = held
@@ -256,7 +258,7 @@ def test_bug_e3_an_install_at_or_below_the_commit_index_is_refused() -> None:
         assert (server.raft.last_index, server.raft.commit_index) == (8, 6)
 
 
-def test_bug_e3_what_conflicts_with_an_installed_snapshot_does_not_survive_it() -> None:
+def test_bug_e3_an_install_discards_conflicting_entries_after_the_snapshot() -> None:
     """Entries of a deposed leader up to beyond the snapshot's end: the leader never had them."""
     server = Single(term=2, log=[*batches((1, 1)), *batches(*[(2, 1)] * 8, after=1)])
     server.step(2, append(4, (1, 1)))
@@ -266,7 +268,7 @@ def test_bug_e3_what_conflicts_with_an_installed_snapshot_does_not_survive_it() 
     assert (reply.success, reply.conflict_index) == (False, 6)
 
 
-def test_bug_e5_what_is_not_applied_is_never_compacted() -> None:
+def test_bug_e5_unapplied_entries_are_never_compacted() -> None:
     """Bug B9's gap: committed, and not yet applied. A snapshot made of the state would lack it."""
     server = Single(term=1)
     server.disk_is_held = True

@@ -26,7 +26,7 @@ def test_bug_a1_no_second_vote_in_a_term_after_a_restart() -> None:
     assert network.take(1, 3)[-1].message == VoteReply(5, 5, False, False)
 
 
-def test_bug_a1_a_vote_that_was_lost_with_the_disk_was_never_spoken() -> None:
+def test_bug_a1_a_vote_that_a_crash_loses_was_never_sent() -> None:
     network = Network(3)
     network.hold_disk(1)
     network.send(2, 1, VoteRequest(5, 0, 0, False, False))
@@ -96,7 +96,7 @@ def test_bug_a5_a_candidate_follows_the_leader_of_its_own_term() -> None:
         assert (server.role(), server.raft.leader) == (Role.FOLLOWER, 3)
 
 
-def test_bug_a6_a_success_of_an_older_term_moves_nothing() -> None:
+def test_bug_a6_an_acknowledgement_from_an_older_term_commits_nothing() -> None:
     server = in_office()
     server.propose("a")
     server.turn()
@@ -176,7 +176,7 @@ def test_bug_a9_a_server_stuck_at_a_higher_term_gets_back_in() -> None:
     assert all(node.applied == ["a", "b", "c"] for node in network.nodes.values())
 
 
-def test_bug_a10_a_leader_without_a_quorum_stops_believing() -> None:
+def test_bug_a10_a_leader_without_a_quorum_steps_down_and_fails_its_reads() -> None:
     network = Network(5)
     leader = network.run_until_led()
     friend = next(n for n in network.nodes if n != leader)
@@ -189,7 +189,7 @@ def test_bug_a10_a_leader_without_a_quorum_stops_believing() -> None:
     assert network.run_until_led() not in (leader, friend)
 
 
-def test_bug_a11_a_removed_server_that_never_learnt_it_disturbs_nobody() -> None:
+def test_bug_a11_a_server_unaware_of_its_removal_does_not_depose_the_leader() -> None:
     network = Network(4)
     network.partition([1, 2, 3])
     leader = network.run_until_led()
@@ -236,7 +236,7 @@ def test_bug_a13_a_single_voter_elects_itself_at_each_start_in_a_new_term() -> N
     assert network.nodes[1].applied == [f"x{i}" for i in range(1, 51)]
 
 
-def test_bug_a14_a_transfer_to_a_dead_target_ends_and_work_goes_on() -> None:
+def test_bug_a14_writes_resume_after_a_transfer_to_a_dead_target() -> None:
     network = Network(3)
     leader = network.run_until_led()
     target = next(n for n in network.nodes if n != leader)

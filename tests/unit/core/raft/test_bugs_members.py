@@ -23,7 +23,7 @@ def led(count: int, *spares: int) -> Network:
 # -- growing, shrinking, replacing -----------------------------------------------------------------
 
 
-def test_a_cluster_of_one_becomes_one_of_three_and_moves_to_three_others() -> None:
+def test_a_cluster_can_grow_from_one_voter_to_three_and_replace_them_all() -> None:
     network = led(1, 2, 3, 4, 5, 6)
     network.propose(1, "a")
     for target in (voters(1, 2, 3), voters(4, 5, 6)):
@@ -75,7 +75,7 @@ def test_learners_and_addresses_change_in_one_entry() -> None:
     ],
     ids=["add and remove", "add and add", "remove and remove"],
 )
-def test_bug_d1_no_two_majorities_decide_apart(
+def test_bug_d1_competing_membership_changes_never_form_disjoint_majorities(
     first: Configuration, second: Configuration, friends: list[int]
 ) -> None:
     """The three schedules that were published against changes of a single server."""
@@ -102,7 +102,7 @@ def test_bug_d1_no_two_majorities_decide_apart(
     network.check_logs()
 
 
-def test_bug_d1_no_change_before_an_entry_of_the_own_term_is_committed() -> None:
+def test_bug_d1_a_leader_changes_no_members_before_its_first_commit() -> None:
     server = Single()
     server.lead()
     with suppress(Unavailable):
@@ -128,7 +128,7 @@ def test_bug_d2_one_change_at_a_time() -> None:
         server.raft.change_members(voters(1, 2), settled.index, server.now)
 
 
-def test_bug_d5_a_leader_that_leaves_does_not_count_itself_and_stays_to_the_end() -> None:
+def test_bug_d5_a_departing_leader_finishes_the_change_without_counting_itself() -> None:
     server = in_office()
     server.raft.change_members(voters(2, 3), 0, server.now)
     server.turn()
@@ -148,7 +148,7 @@ def test_bug_d5_a_leader_that_leaves_does_not_count_itself_and_stays_to_the_end(
         server.propose()
 
 
-def test_bug_d10_a_change_is_refused_that_was_decided_on_older_members() -> None:
+def test_bug_d10_a_change_based_on_an_outdated_configuration_is_refused() -> None:
     network = led(3, 4)
     seen = network[1].configuration.index
     network.change_members(1, voters(1, 2, 3, learners=[4]))
@@ -158,7 +158,7 @@ def test_bug_d10_a_change_is_refused_that_was_decided_on_older_members() -> None
     assert network[1].configuration.learners == {4}
 
 
-def test_bug_a11_who_has_left_knows_it_and_asks_for_no_votes() -> None:
+def test_bug_a11_a_removed_member_learns_of_its_removal_and_never_campaigns() -> None:
     network = led(3)
     network.change_members(1, voters(1, 2))
     network.settle()
@@ -170,7 +170,7 @@ def test_bug_a11_who_has_left_knows_it_and_asks_for_no_votes() -> None:
     assert NodeId(3) not in network[1].status()["progress"], "it is not followed for ever"
 
 
-def test_bug_a11_who_missed_it_disturbs_nobody() -> None:
+def test_bug_a11_a_member_removed_during_a_partition_does_not_depose_the_leader() -> None:
     network = led(3)
     network.partition([1, 2], [3])
     network.change_members(1, voters(1, 2))
@@ -181,7 +181,7 @@ def test_bug_a11_who_missed_it_disturbs_nobody() -> None:
     assert (network[1].role, network[1].term) == (Role.LEADER, term)
 
 
-def test_bug_b14_who_comes_back_is_followed_anew() -> None:
+def test_bug_b14_removing_and_adding_a_member_starts_new_heartbeat_rounds() -> None:
     server = in_office()
     stale = server.newest_round
     for target in (voters(1, 2), voters(1, 2, 3)):
@@ -197,7 +197,7 @@ def test_bug_b14_who_comes_back_is_followed_anew() -> None:
 # -- rules -----------------------------------------------------------------------------------------
 
 
-def test_4_3_the_next_leader_goes_on_with_a_change() -> None:
+def test_4_3_the_next_leader_completes_a_membership_change() -> None:
     network = led(3, 4, 5)
     network.partition([1, 2, 3])
     network.change_members(1, voters(3, 4, 5))
@@ -226,7 +226,7 @@ def test_6_4_1_a_leader_that_is_leaving_has_no_lease() -> None:
     assert not network[1].lease_valid(network.now)
 
 
-def test_4_2_2_who_is_no_voter_any_more_leads_once_more_where_it_is_needed() -> None:
+def test_4_2_2_a_removed_voter_is_elected_if_only_it_can_complete_the_change() -> None:
     network = led(1, 2)
     network.change_members(1, voters(2))
     while network[1].configuration.is_joint:
@@ -267,7 +267,7 @@ def test_4_2_3_a_new_member_is_sent_the_whole_log() -> None:
         ),
     ],
 )
-def test_a_target_that_could_decide_nothing_is_refused(target: Configuration, text: str) -> None:
+def test_an_invalid_target_configuration_is_refused(target: Configuration, text: str) -> None:
     server = in_office()
     with pytest.raises(UsageError, match=text):
         server.raft.change_members(target, 0, server.now)

@@ -18,7 +18,7 @@ T = 0.5
 LEASE = T * 0.9 / 1.1
 
 
-def test_bug_c1_no_read_index_before_the_own_term_has_committed() -> None:
+def test_bug_c1_a_leader_confirms_no_read_before_its_first_commit() -> None:
     """The new leader's commit index lags behind what its predecessor acknowledged."""
     server = Single(term=1, log=batches((1, 1), (1, 1)))
     server.lead()
@@ -33,7 +33,7 @@ def test_bug_c1_no_read_index_before_the_own_term_has_committed() -> None:
     assert server.reads == {1: 3}
 
 
-def test_bug_c3_an_answer_from_before_a_leader_change_is_void() -> None:
+def test_bug_c3_a_read_index_from_a_previous_leader_is_ignored() -> None:
     network = Network(3)
     network.elect(1)
     network.run(0.2)
@@ -51,7 +51,7 @@ def test_bug_c3_an_answer_from_before_a_leader_change_is_void() -> None:
     assert network.nodes[3].reads == {1: None}
 
 
-def test_bug_c3_a_leader_change_in_the_same_turn_voids_what_was_read_before() -> None:
+def test_bug_c3_a_new_term_fails_pending_forwarded_reads() -> None:
     server = Single()
     server.step(2, append(1))
     server.raft.read_index(1, server.now)
@@ -81,7 +81,7 @@ def test_bug_c4_a_lease_counts_from_the_sending_of_the_heartbeat() -> None:
     assert not network[1].lease_valid(network.now)
 
 
-def test_bug_c4_on_one_server_by_the_clock() -> None:
+def test_bug_c4_a_late_acknowledgement_does_not_lengthen_the_lease() -> None:
     server = in_office()
     server.wait(0.1)
     sent = server.now
@@ -110,7 +110,7 @@ def test_bug_c6_the_lease_is_checked_after_the_read() -> None:
     assert value == 1
 
 
-def test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot() -> None:
+def test_bug_c7_a_restarted_follower_does_not_vote_during_the_leaders_lease() -> None:
     """The leader holds a lease by F's acknowledgement; F restarts within 5 ms; the third asks F."""
     network = Network(3)
     network.elect(1)
@@ -130,7 +130,7 @@ def test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot() -> None:
     assert network.leader in (2, 3)
 
 
-def test_bug_c8_a_clock_that_stands_still_is_the_drivers_fault_but_never_runs_back() -> None:
+def test_bug_c8_a_clock_that_runs_backwards_does_not_revive_a_lease() -> None:
     """Time given backwards does not bring a lease back."""
     server = in_office()
     start = server.now
@@ -150,7 +150,7 @@ def test_bug_c11_learners_confirm_no_reads_and_hold_up_no_lease() -> None:
     assert not server.raft.lease_valid(server.now)
 
 
-def test_a_restart_with_a_term_is_silent_even_to_its_own_old_leader() -> None:
+def test_a_server_that_just_restarted_adopts_no_term_from_a_vote_request() -> None:
     network = Network(3, hard_states={n: HardState(3) for n in (1, 2, 3)})
     network.send(2, 1, VoteRequest(4, 0, 0, True, False))
     network.send(2, 1, VoteRequest(4, 0, 0, False, False))
@@ -158,7 +158,7 @@ def test_a_restart_with_a_term_is_silent_even_to_its_own_old_leader() -> None:
     assert NodeId(1) in network.nodes
 
 
-def test_a_refusal_of_an_old_append_answers_no_round_of_the_new_term() -> None:
+def test_the_rejection_of_an_old_append_confirms_no_read_in_the_new_term() -> None:
     """The trace of Follower.refuse_old_term, whole: found by seed 1026 of the random faults.
 
     Node 3 was asked in term 1 and refuses in term 2, which the asker by then leads.

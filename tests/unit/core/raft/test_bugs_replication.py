@@ -120,7 +120,7 @@ def test_bug_b7_an_append_is_acknowledged_only_when_durable() -> None:
     assert server.ask(2, append(1, (2, 1)), AppendReply).match_index == 2
 
 
-def test_bug_b7_a_truncation_lowers_the_durable_mark_and_drops_what_claimed_more() -> None:
+def test_bug_b7_a_truncation_lowers_the_durable_index_and_drops_held_replies() -> None:
     server = Single(term=1, log=batches((1, 1)))
     server.disk_is_held = True
     server.step(2, append(1, (1, 1), (1, 2), (1, 2)))
@@ -131,7 +131,7 @@ def test_bug_b7_a_truncation_lowers_the_durable_mark_and_drops_what_claimed_more
     assert server.raft.durable_index == 2
 
 
-def test_bug_b7_a_durable_tail_is_not_reported_after_it_was_cut() -> None:
+def test_bug_b7_truncated_entries_no_longer_count_as_durable() -> None:
     server = Single(term=1, log=batches((1, 1), (1, 4)))
     assert server.raft.durable_index == 5
     server.disk_is_held = True
@@ -161,7 +161,7 @@ def test_bug_b8_a_leader_does_not_count_itself_before_its_own_sync() -> None:
     assert network[1].commit_index == batch.last_index
 
 
-def test_bug_b9_nothing_is_applied_before_the_own_disk_has_it() -> None:
+def test_bug_b9_a_server_applies_only_entries_that_it_has_synced() -> None:
     server = Single(term=1)
     server.disk_is_held = True
     server.step(2, append(1, (0, 0), (1, 2), commit=2))
@@ -190,7 +190,7 @@ def test_bug_b10_shuffled_replies_never_lower_a_match() -> None:
         assert match == 7
 
 
-def test_bug_b10_a_refusal_is_believed_only_for_the_present_probe() -> None:
+def test_bug_b10_stale_rejections_do_not_restart_a_probe() -> None:
     server = in_office()
     for _ in range(5):
         server.propose("x")
@@ -201,7 +201,7 @@ def test_bug_b10_a_refusal_is_believed_only_for_the_present_probe() -> None:
     assert server.refuse(2, 6, 2) == []
 
 
-def test_bug_b11_repeated_replies_trigger_nothing() -> None:
+def test_bug_b11_duplicate_replies_trigger_no_appends() -> None:
     server = in_office()
     server.propose("x")
     server.turn()
@@ -212,7 +212,7 @@ def test_bug_b11_repeated_replies_trigger_nothing() -> None:
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.05])
-def test_bug_b11_duplication_does_not_amplify(loss: float) -> None:
+def test_bug_b11_duplicated_messages_do_not_multiply_the_traffic(loss: float) -> None:
     """A tenth of all messages is repeated: the rate stays below three times the plain one."""
 
     def messages(repeat: float) -> int:
@@ -247,7 +247,7 @@ def test_bug_b14_a_reply_from_an_earlier_membership_is_dropped() -> None:
     assert progress.match_index == 2
 
 
-def test_bug_b14_a_stranger_moves_nothing() -> None:
+def test_bug_b14_an_acknowledgement_from_a_non_member_commits_nothing() -> None:
     server = in_office()
     server.propose("x")
     server.turn()
@@ -255,7 +255,7 @@ def test_bug_b14_a_stranger_moves_nothing() -> None:
     assert server.raft.commit_index == 1
 
 
-def test_bug_b15_a_deposed_leader_says_so_at_once() -> None:
+def test_bug_b15_a_deposed_leader_reports_its_new_role_in_the_same_turn() -> None:
     """What was proposed ends as unknown: the server sees the role change in the same turn."""
     server = in_office()
     for _ in range(100):
@@ -269,7 +269,7 @@ def test_bug_b15_a_deposed_leader_says_so_at_once() -> None:
 # -- D: configurations in the log --------------------------------------------------------------
 
 
-def test_bug_d3_a_configuration_takes_effect_when_appended_and_is_rolled_back_when_cut() -> None:
+def test_bug_d3_a_configuration_is_active_from_its_append_until_its_truncation() -> None:
     server = Single(term=1)
     new = voters(1, 2, 3, 4)
     server.step(2, Append(1, 0, 0, 0, 1, [configuration_batch(new, 1, 1)]))
@@ -279,7 +279,7 @@ def test_bug_d3_a_configuration_takes_effect_when_appended_and_is_rolled_back_wh
     assert server.raft.configuration == voters(1, 2, 3)
 
 
-def test_bug_d3_the_one_before_comes_back_not_the_first() -> None:
+def test_bug_d3_a_truncation_restores_the_previous_configuration() -> None:
     server = Single(term=1)
     held = [configuration_batch(voters(1, 2, 3, n), 1, i) for i, n in ((1, 4), (2, 5))]
     server.step(2, Append(1, 0, 0, 1, 1, held))

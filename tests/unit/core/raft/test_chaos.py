@@ -172,7 +172,7 @@ class Chaos:
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
-def test_random_faults_while_members_change(seed: int) -> None:
+def test_raft_stays_safe_under_random_faults_while_members_change(seed: int) -> None:
     chaos = Chaos(seed, 3, spares=3)
     chaos.run(15.0)
     chaos.demand_progress()
@@ -180,7 +180,7 @@ def test_random_faults_while_members_change(seed: int) -> None:
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
-def test_random_faults(seed: int) -> None:
+def test_raft_stays_safe_and_recovers_under_random_faults(seed: int) -> None:
     chaos = Chaos(seed, 3 if seed % 3 else 5)
     chaos.run(15.0)
     chaos.demand_progress()
@@ -199,6 +199,6 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert trace() == first
 
 
-def test_states_are_restored() -> None:
+def test_a_server_starts_in_its_stored_term() -> None:
     network = Network(3, hard_states={1: HardState(5, None)})
     assert network[1].term == 5

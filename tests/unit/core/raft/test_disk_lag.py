@@ -9,7 +9,7 @@ PATIENCE_MS = 1000
 """Two election timeouts."""
 
 
-def test_only_the_time_behind_the_others_counts_and_slow_others_earn_patience() -> None:
+def test_disk_lag_counts_from_the_commit_and_allows_for_slow_peers() -> None:
     network = Network()
     network.elect(1)
     network.run(1.0)
@@ -41,7 +41,7 @@ def test_an_entry_that_is_committed_when_it_is_first_seen_lags_from_then_on() ->
     assert found == [0, 0, PATIENCE_MS + 1]
 
 
-def test_a_leader_whose_disk_hangs_says_so_and_hands_over() -> None:
+def test_a_leader_whose_disk_hangs_reports_it_and_transfers_leadership() -> None:
     network, notes = Network(), list[str]()
     network.elect(1)
     network.note = notes.append

@@ -45,7 +45,7 @@ def test_a_write_that_was_not_handed_out_cannot_be_durable() -> None:
         (attrs.evolve(stored(0), success=False), False),
     ],
 )
-def test_a_reply_replaces_only_one_that_says_no_more(
+def test_a_held_reply_is_replaced_only_by_one_that_implies_it(
     earlier: AppendReply, is_covered: bool
 ) -> None:
     effects = Effects(0)
@@ -55,7 +55,7 @@ def test_a_reply_replaces_only_one_that_says_no_more(
     assert released(effects) == ([stored(3)] if is_covered else [earlier, stored(3)])
 
 
-def test_a_cut_drops_only_the_replies_that_claim_what_is_cut() -> None:
+def test_a_truncation_drops_only_acknowledgements_of_truncated_entries() -> None:
     effects, vote = Effects(4), VoteReply(1, 1, False, True)
     effects.write_hard_state(HardState(1, LEADER))
     for message in (vote, stored(3), stored(4)):

@@ -12,7 +12,7 @@ from folkmoot.core.raft.membership import from_batch
 from tests.support.raft.single import Single, append, batches
 
 
-def test_groups_that_do_not_add_up_are_the_senders_fault() -> None:
+def test_a_batch_with_malformed_groups_is_a_protocol_error() -> None:
     (whole,) = batches((1, 1))
     cut = attrs.evolve(whole, data=whole.data[:-1], groups=None)
     with pytest.raises(RemoteProtocolError, match="group before offset"):
@@ -32,7 +32,7 @@ def test_log_time_does_not_fall_behind_the_last_entry() -> None:
         core.step(2, append(1, (1, 1), (1, 1)))
 
 
-def test_a_refusal_points_just_behind_what_is_committed() -> None:
+def test_a_rejection_suggests_the_first_uncommitted_index() -> None:
     core = Single(term=1, log=batches((1, 3), (1, 3)), committed=3)
     refusal, success = (core.ask(2, append(2, (6, term)), AppendReply) for term in (2, 1))
     assert (refusal.match_index, refusal.conflict_index, refusal.conflict_term) == (0, 4, 1)

@@ -32,21 +32,21 @@ def test_a_new_follower_has_been_sent_nothing_and_supports_no_lease() -> None:
     assert progress.acked_sent_at == -math.inf
 
 
-def test_the_window_is_full_at_its_limit_and_opens_by_what_is_acknowledged() -> None:
+def test_an_acknowledgement_frees_space_in_a_full_window() -> None:
     progress = pipelining()
     assert not progress.may_send_batches(9, 2 * BATCH_BYTES)
     assert progress.matched(12, 12)
     assert in_flight(progress) == (1, BATCH_BYTES)
 
 
-def test_a_repeated_acknowledgement_is_no_news() -> None:
+def test_a_repeated_acknowledgement_does_not_advance_the_match_index() -> None:
     progress = pipelining()
     assert not progress.matched(10, 10)
     progress.become_probe(11)
     assert not progress.matched(10, 10)
 
 
-def test_only_what_is_in_flight_can_be_refused() -> None:
+def test_only_rejections_of_appends_in_flight_are_current() -> None:
     refusals = [AppendReply(1, 1, False, index, 0, 10, 11, 0, False) for index in range(20)]
     genuine = filter(pipelining().is_current_rejection, refusals)
     assert [reply.prev_index for reply in genuine] == [11, 12, 13, 14]

@@ -34,7 +34,7 @@ def wait_with_quorum(core: Single, quarters: int) -> None:
         core.acknowledge(2)
 
 
-def test_a_new_leader_writes_who_it_is_and_waits_for_its_first_heartbeat() -> None:
+def test_a_new_leader_logs_its_id_and_schedules_a_heartbeat() -> None:
     core = Single()
     (first,) = to(2, core.lead(), Append)
     assert first.batches[0].groups[0].payload == (1).to_bytes(8) + bytes(8)
@@ -92,14 +92,14 @@ def test_a_match_inside_the_first_batch_of_the_log_is_refused() -> None:
         core.acknowledge(2, 5)
 
 
-def test_a_reply_of_a_stranger_is_traced() -> None:
+def test_a_reply_from_a_non_member_is_traced_as_ignored() -> None:
     core = leading()
     core.acknowledge(9)
     assert core.trace[-1] == MessageIgnored(NodeId(9), "AppendReply", "not of this membership")
 
 
 @pytest.mark.parametrize("count", [1, 5])
-def test_batches_read_back_fill_only_what_is_left_of_the_window(count: int) -> None:
+def test_batches_from_storage_fill_only_the_rest_of_the_window(count: int) -> None:
     log = batches(*[(1, 1)] * 9)
     core = Single(term=1, log=log, committed=9, config=RaftConfig(window_batches=3))
     core.raft.log.limit_cache(0)
@@ -111,7 +111,7 @@ def test_batches_read_back_fill_only_what_is_left_of_the_window(count: int) -> N
     assert core.raft.status()["progress"][2]["inflight_batches"] == min(1 + count, 3)
 
 
-def test_each_transfer_is_traced_once_however_often_the_target_is_told() -> None:
+def test_each_transfer_is_traced_once_despite_repeated_timeout_now() -> None:
     core = leading()
     assert core.raft.transferred_at == -math.inf
     for _ in range(2):
@@ -122,7 +122,7 @@ def test_each_transfer_is_traced_once_however_often_the_target_is_told() -> None
     assert stages == ["started", "told", "given up"] * 2
 
 
-def test_nobody_is_chosen_who_has_been_silent_for_an_election_timeout() -> None:
+def test_a_transfer_never_chooses_an_unresponsive_voter() -> None:
     core = leading()
     with pytest.raises(Unavailable, match="no other voter"):
         core.raft.transfer_leadership(None, core.now + core.config.election_timeout_s)
@@ -143,7 +143,7 @@ def test_a_joint_configuration_is_not_left_before_it_is_committed() -> None:
     assert core.raft.configuration.is_joint
 
 
-def test_a_change_pauses_for_a_transfer_and_goes_on_when_that_is_given_up() -> None:
+def test_a_membership_change_pauses_during_a_transfer_and_then_resumes() -> None:
     core = leading()
     core.raft.change_members(voters(1, 2), 0, core.now)
     core.raft.transfer_leadership(NodeId(2), core.now)
@@ -153,13 +153,13 @@ def test_a_change_pauses_for_a_transfer_and_goes_on_when_that_is_given_up() -> N
     assert core.raft.configuration == attrs.evolve(voters(1, 2), index=3, last_id=3)
 
 
-def test_a_change_keeps_what_is_known_of_those_who_stay() -> None:
+def test_a_membership_change_keeps_the_progress_of_remaining_followers() -> None:
     core = leading()
     core.raft.change_members(voters(1, 2, 3, learners=[4]), 0, core.now)
     assert core.raft.status()["progress"][2]["match_index"] == 1
 
 
-def test_who_has_left_is_sent_the_log_for_two_election_timeouts() -> None:
+def test_a_removed_member_is_sent_the_log_for_two_election_timeouts() -> None:
     core = leading()
     core.raft.change_members(voters(1, 2), 0, core.now)
     core.turn()

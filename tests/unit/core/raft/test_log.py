@@ -151,7 +151,7 @@ TestLogAgainstList = pytest.mark.slow(LogAgainstList.TestCase)
 TestLogAgainstList.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
 
 
-def test_what_is_not_applied_is_never_dropped() -> None:
+def test_unapplied_batches_are_never_evicted_from_the_cache() -> None:
     log = LogView(cache_bytes=100)
     made = batches(*[(1, 1)] * 50)
     for batch in made:
@@ -163,7 +163,7 @@ def test_what_is_not_applied_is_never_dropped() -> None:
     assert log.get(1) is None
 
 
-def test_recovery_keeps_only_the_end_in_memory() -> None:
+def test_recovery_caches_only_the_latest_batches() -> None:
     made = batches(*[(1, 1)] * 50)
     log = LogView.recovered(0, 0, made, cache_bytes=1000)
     assert log.get(1) is None
@@ -183,7 +183,7 @@ def test_bug_e8_a_batch_that_does_not_follow_is_refused(
         log.append(batches(*shape, after=after)[0])
 
 
-def test_a_cut_inside_a_batch_is_refused() -> None:
+def test_a_truncation_inside_a_batch_is_refused() -> None:
     log = LogView.recovered(0, 0, batches((1, 3)))
     with pytest.raises(AssertionError, match="inside a batch"):
         log.truncate_after(2)
@@ -198,7 +198,7 @@ def test_bug_e5_a_log_starts_only_at_a_boundary() -> None:
     assert [log.is_boundary(index) for index in range(8)] == [i in (3, 6) for i in range(8)]
 
 
-def test_bug_e5_a_cut_below_the_start_is_refused() -> None:
+def test_bug_e5_a_truncation_of_compacted_entries_is_refused() -> None:
     log = LogView.recovered(0, 0, batches((1, 3), (1, 3)))
     log.compact_to(3)
     with pytest.raises(AssertionError, match="cut at 2"):
@@ -224,7 +224,7 @@ def test_log_time_never_falls() -> None:
 
 
 @given(st.integers(0, 3))
-def test_configurations_follow_the_log(keep: int) -> None:
+def test_a_truncation_removes_later_configurations(keep: int) -> None:
     log = LogView()
     for index in (1, 2, 3):
         log.append(configuration_batch(voters(index), 1, index))
@@ -253,7 +253,7 @@ def cached(log: LogView) -> list[int]:
     return [index for index in range(log.last_index + 1) if log.get(index)]
 
 
-def test_what_is_cut_or_compacted_makes_room_in_the_cache() -> None:
+def test_truncation_and_compaction_free_space_in_the_cache() -> None:
     made = batches(*[(1, 1)] * 6)
     log = LogView.recovered(
         0, 0, made[:5], cache_bytes=2 * (len(made[0].data) + BATCH_OVERHEAD_BYTES)

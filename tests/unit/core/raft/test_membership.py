@@ -50,7 +50,9 @@ def configurations(draw: st.DrawFn) -> Configuration:
 
 @pytest.mark.slow
 @given(configurations())
-def test_a_configuration_survives_its_bytes(configuration: Configuration) -> None:
+def test_a_configuration_is_unchanged_by_encoding_and_decoding(
+    configuration: Configuration,
+) -> None:
     assert Configuration.from_payload(configuration.to_payload(), 7) == configuration
 
 
@@ -71,7 +73,7 @@ def test_bootstrap_makes_every_listed_member_a_voter() -> None:
     assert (configuration.index, configuration.is_joint) == (0, False)
 
 
-def test_who_may_do_what() -> None:
+def test_roles_determine_which_members_vote_and_may_lead() -> None:
     configuration = Configuration(
         voters=frozenset(map(NodeId, (1, 2))),
         outgoing=frozenset(map(NodeId, (2, 3))),
@@ -113,7 +115,7 @@ GOOD: dict[str, Any] = {
     ],
     ids=str,
 )
-def test_malformed_data_is_refused(change: dict[str, Any]) -> None:
+def test_a_malformed_configuration_is_a_protocol_error(change: dict[str, Any]) -> None:
     assert Configuration.decode(dict(GOOD), 5).index == 5
     with pytest.raises(RemoteProtocolError, match="configuration of entry 5"):
         Configuration.decode({**GOOD, **change}, 5)
@@ -145,7 +147,7 @@ def test_a_contradictory_configuration_cannot_be_made(parts: dict[str, list[int]
         Configuration(**{name: frozenset(map(NodeId, ids)) for name, ids in parts.items()})  # type: ignore[arg-type]
 
 
-def test_what_a_later_release_has_written_is_refused_as_that() -> None:
+def test_a_configuration_of_a_later_release_is_refused_for_its_feature_level() -> None:
     """Not as what this one does not understand of it."""
     data = {**Configuration().encode(), "levels": {"": 99}, "news": 1}
     with pytest.raises(
@@ -154,7 +156,7 @@ def test_what_a_later_release_has_written_is_refused_as_that() -> None:
         Configuration.decode(data, 5)
 
 
-def test_a_member_that_nobody_could_read_cannot_be_made() -> None:
+def test_a_member_field_of_the_wrong_type_is_refused_before_it_is_stored() -> None:
     """Reproduces a directory that no server started on again: the log said priority 2.5."""
     with pytest.raises(ValueError, match=r"priority has the wrong type: 2.5"):
         MemberInfo("a:1", "a:2", priority=2.5)  # type: ignore[arg-type]
@@ -162,7 +164,7 @@ def test_a_member_that_nobody_could_read_cannot_be_made() -> None:
         NodeConfig(priority=2.5)  # type: ignore[arg-type]
 
 
-def test_what_was_said_under_another_certificate_does_not_change_a_member() -> None:
+def test_a_report_under_another_certificate_does_not_change_a_member() -> None:
     known = MemberInfo("a:1", "a:2", certificate="node/a")
     assert known.saying(MemberInfo("b:1", "b:2", certificate="node/b")) == known
     moved = MemberInfo("b:1", "b:2", certificate="node/a")
@@ -179,7 +181,7 @@ def certified(*node_ids: int, learners: Sequence[int] = ()) -> Configuration:
     return attrs.evolve(plain, members=members, levels={"map": 2}, calls={"map": b"four"})
 
 
-def test_ids_and_certificates_of_those_who_left_are_remembered() -> None:
+def test_ids_and_certificates_of_former_members_are_remembered() -> None:
     joint = certified(1, 2, 3, learners=[4, 5, 6]).towards(certified(1, 2))
     assert (sorted(joint.members), sorted(joint.former)) == ([1, 2, 3], [4])
     found = Configuration.from_payload(joint.settled().to_payload(), 0)
@@ -190,13 +192,13 @@ def test_ids_and_certificates_of_those_who_left_are_remembered() -> None:
     assert [found.certificate_of(NodeId(n)) for n in (2, 3, 5)] == ["node/2", "node/3", ""]
 
 
-def test_the_last_id_is_written_only_where_the_members_do_not_tell_it() -> None:
+def test_the_last_id_is_stored_only_if_no_member_has_it() -> None:
     assert Configuration().last_id == 0
     assert Configuration(last_id=1).encode()["last_id"] == 1
     assert "last_id" not in voters(1, 2).encode()
 
 
-def test_a_witness_that_is_being_left_still_may_not_lead() -> None:
+def test_an_outgoing_witness_still_may_not_lead() -> None:
     before = attrs.evolve(voters(1, 2, 3), witnesses=frozenset({NodeId(3)}))
     assert not before.towards(voters(1, 2)).may_lead(NodeId(3))
 

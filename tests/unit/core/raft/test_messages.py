@@ -47,7 +47,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 
 
 @given(messages)
-def test_every_message_survives_its_bytes(message: Message) -> None:
+def test_every_message_is_unchanged_by_encoding_and_decoding(message: Message) -> None:
     again = decode_message(message_type(message), encode_message(message))
     assert again == message
     assert type(again) is type(message)
@@ -86,7 +86,7 @@ def test_a_flipped_bit_in_a_batch_is_always_found() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 8, 255])
-def test_an_unknown_type_names_what_is_known(number: int) -> None:
+def test_the_error_for_an_unknown_message_type_lists_the_known_types(number: int) -> None:
     with pytest.raises(RemoteProtocolError, match=rf"type {number} is unknown.*\[1, 2, 3, 4, 5"):
         decode_message(number, b"")
 
@@ -139,7 +139,7 @@ GOLDEN: list[tuple[Message, str]] = [
 
 
 @pytest.mark.parametrize(("message", "expected"), GOLDEN, ids=lambda v: type(v).__name__)
-def test_the_wire_format_is_what_it_was(message: Message, expected: str) -> None:
+def test_the_wire_format_matches_the_recorded_bytes(message: Message, expected: str) -> None:
     assert encode_message(message).hex() == expected
     assert decode_message(message_type(message), bytes.fromhex(expected)) == message
 

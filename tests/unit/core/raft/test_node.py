@@ -45,7 +45,7 @@ def test_first_members_campaign_soon_after_the_founding(node_id: int, heartbeats
         assert 20.0 < raft.deadline() < 20.0 + heartbeats * RaftConfig().heartbeat_s
 
 
-def test_a_vote_that_was_never_asked_for_raises_no_term() -> None:
+def test_a_vote_reply_without_a_campaign_raises_no_term() -> None:
     core = Single()
     core.step(2, VoteReply(5, 1, False, True))
     assert core.raft.term == 0
@@ -72,13 +72,13 @@ def test_applied_batches_leave_memory_at_the_configured_limit() -> None:
     assert (core.raft.log.get(60), core.raft.log.get(61)) == (None, log[60])
 
 
-def test_commits_are_not_traced_unless_somebody_watches() -> None:
+def test_commits_are_not_traced_by_default() -> None:
     core = Single()
     core.step(2, append(1, (0, 0), (1, 1), commit=1))
     assert Committed(1) not in core.trace
 
 
-def test_the_commit_index_bounds_what_is_applied_cut_and_installed() -> None:
+def test_the_commit_index_limits_applying_truncating_and_installing() -> None:
     raft = Single(term=2, log=batches((1, 1), (1, 1)), committed=1).raft
     assert raft.has_entry(1, term=2)
     with pytest.raises(AssertionError, match="applied 2"):

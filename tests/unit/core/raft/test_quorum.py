@@ -52,7 +52,9 @@ def dumb_result(votes: Mapping[NodeId, bool], quorums: Sets) -> VoteResult:
 
 
 @given(st.dictionaries(ids, st.integers(0, 20)), quorum_systems)
-def test_committed_is_what_a_quorum_has_stored(match: dict[NodeId, int], quorums: Sets) -> None:
+def test_the_commit_index_is_the_highest_that_a_quorum_has_stored(
+    match: dict[NodeId, int], quorums: Sets
+) -> None:
     assert committed(match, quorums) == dumb_committed(match, quorums)
 
 
@@ -84,11 +86,11 @@ def test_two_quorums_of_one_system_intersect(quorums: Sets, data: st.DataObject)
 
 
 @pytest.mark.parametrize(("count", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
-def test_majority(count: int, needed: int) -> None:
+def test_a_majority_is_more_than_half_of_the_voters(count: int, needed: int) -> None:
     assert majority(count) == needed
 
 
-def test_bug_c11_non_voters_have_no_say() -> None:
+def test_bug_c11_learners_count_towards_no_quorum() -> None:
     """Three voters, two learners, two voters cut off: nothing is decided."""
     quorums = [frozenset(map(NodeId, (1, 2, 3)))]
     heard = {NodeId(i): 50.0 for i in (1, 4, 5)}

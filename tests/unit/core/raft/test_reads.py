@@ -28,7 +28,7 @@ def question(core: Single, token: int) -> int:
     return request.question
 
 
-def test_the_answer_to_an_earlier_question_does_not_serve_a_later_read() -> None:
+def test_the_reply_to_an_earlier_request_does_not_confirm_a_later_read() -> None:
     core = following()
     first, second = question(core, 1), question(core, 2)
     core.step(2, ReadIndexReply(1, first, 1))
@@ -36,7 +36,7 @@ def test_the_answer_to_an_earlier_question_does_not_serve_a_later_read() -> None
     assert core.reads == {1: 1}
 
 
-def test_each_question_has_its_own_timeout() -> None:
+def test_each_read_index_request_has_its_own_timeout() -> None:
     core = following()
     question(core, 1)
     core.wait(0.25)
@@ -47,7 +47,7 @@ def test_each_question_has_its_own_timeout() -> None:
     assert core.trace[-1] == ReadsLost(1, "no answer from the leader")
 
 
-def test_a_read_that_is_answered_or_lost_makes_room() -> None:
+def test_finished_reads_no_longer_count_towards_the_limit() -> None:
     core = following(reads_max=1)
     core.step(2, ReadIndexReply(1, question(core, 1), 1))
     question(core, 2)
@@ -64,14 +64,16 @@ def test_a_read_that_is_answered_or_lost_makes_room() -> None:
     ],
     ids=["timeout", "transfer", "same leader in a new term"],
 )
-def test_a_read_not_yet_asked_is_lost_with_the_leader(change: Callable[[Single], object]) -> None:
+def test_an_unsent_read_fails_when_the_leader_or_term_changes(
+    change: Callable[[Single], object],
+) -> None:
     core = following()
     core.raft.read_index(1, core.now)
     change(core)
     assert core.reads == {1: None}
 
 
-def test_a_follower_that_reads_is_told_the_commit_index_with_the_answer() -> None:
+def test_a_follower_gets_the_commit_index_with_its_read_index() -> None:
     core = in_office()
     core.step(2, ReadIndexRequest(1, 7))
     leader = core.raft._leader
@@ -87,7 +89,7 @@ def test_a_round_as_old_as_the_horizon_supports_no_lease() -> None:
 
 
 @pytest.mark.parametrize(("theirs_s", "lease_s"), [(0.2, 0.164), (5.0, 0.409)])
-def test_a_lease_goes_by_the_shorter_election_timeout(theirs_s: float, lease_s: float) -> None:
+def test_a_lease_uses_the_shorter_election_timeout(theirs_s: float, lease_s: float) -> None:
     core = Single()
     core.raft.state.timeouts = {NodeId(2): theirs_s, NodeId(3): theirs_s}
     core.lead_in_office()

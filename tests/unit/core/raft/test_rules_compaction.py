@@ -90,7 +90,7 @@ def test_5_1_without_a_snapshot_a_server_starts_where_its_log_does() -> None:
     assert Single(term=2, start=(4, 2), log=batches((2, 1), after=4)).raft.commit_index == 4
 
 
-def test_a_snapshot_that_ends_outside_the_log_is_a_mistake() -> None:
+def test_a_snapshot_must_end_at_a_batch_boundary_of_the_log() -> None:
     for committed in (2, 5):
         with pytest.raises(AssertionError, match="no boundary"):
             Single(term=1, log=batches((1, 3), (1, 1)), committed=committed)
@@ -118,7 +118,7 @@ def test_5_1_a_follower_that_needs_a_discarded_entry_needs_the_snapshot() -> Non
     assert server.raft.followers_below_log() == []
 
 
-def test_who_is_not_heard_from_needs_nothing_yet() -> None:
+def test_an_unresponsive_follower_is_not_offered_a_snapshot() -> None:
     server = Single(log=batches((2, 1), after=9), term=2, start=(9, 2))
     server.lead()
     server.refuse(2, 10, 4)
@@ -142,7 +142,7 @@ def test_a_follower_is_awaited_only_while_no_majority_takes_entries_without_it()
     assert server.raft.followers_awaited() == [2], "the third is not heard from"
 
 
-def test_nobody_but_a_leader_knows_who_needs_the_snapshot() -> None:
+def test_only_a_leader_reports_followers_that_need_a_snapshot() -> None:
     server = follower()
     assert server.raft.followers_awaited() == []
     assert server.raft.followers_below_log() == []
@@ -150,7 +150,9 @@ def test_nobody_but_a_leader_knows_who_needs_the_snapshot() -> None:
 
 
 @pytest.mark.parametrize(("last", "state"), [(5, "snapshot"), (6, "pipeline"), (7, "pipeline")])
-def test_bug_e5_followers_around_the_start_of_the_log(last: int, state: str) -> None:
+def test_bug_e5_only_followers_before_the_logs_start_need_the_snapshot(
+    last: int, state: str
+) -> None:
     server = Single(log=batches(*[(2, 1)] * 4, after=6), term=2, start=(6, 2))
     server.lead()
     sent = to(2, server.refuse(2, 10, last + 1), Append)
@@ -160,7 +162,7 @@ def test_bug_e5_followers_around_the_start_of_the_log(last: int, state: str) -> 
     assert state_of(server, 2) == state
 
 
-def test_a_conflict_in_the_term_of_the_last_discarded_entry_is_asked_at_the_start() -> None:
+def test_a_conflict_in_the_last_compacted_term_is_probed_at_the_logs_start() -> None:
     """§3.5: just behind the own last entry of that term, which is the one before the log."""
     server = Single(log=batches((6, 1), (6, 1), (6, 1), after=10), term=6, start=(10, 5))
     server.lead()
@@ -183,7 +185,7 @@ def test_5_1_a_follower_that_is_being_probed_below_the_new_start_needs_the_snaps
     assert state_of(server, 2) == "snapshot"
 
 
-def test_5_1_a_late_success_below_the_start_leads_nowhere() -> None:
+def test_5_1_acknowledging_only_compacted_entries_still_requires_a_snapshot() -> None:
     server = Single(term=1, log=batches(*[(1, 1)] * 9))
     server.lead()
     server.refuse(2, 9, 3)
@@ -195,7 +197,7 @@ def test_5_1_a_late_success_below_the_start_leads_nowhere() -> None:
     assert probe.prev_index == 5
 
 
-def test_a_log_read_under_way_for_what_is_gone_is_ignored() -> None:
+def test_a_storage_read_that_finishes_after_compaction_is_ignored() -> None:
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.acknowledge(3)
@@ -207,7 +209,7 @@ def test_a_log_read_under_way_for_what_is_gone_is_ignored() -> None:
     assert state_of(server, 2) == "snapshot"
 
 
-def test_batches_read_back_that_are_gone_meanwhile_are_not_sent() -> None:
+def test_batches_that_are_compacted_after_a_storage_read_are_not_sent() -> None:
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.acknowledge(3)
@@ -218,7 +220,7 @@ def test_batches_read_back_that_are_gone_meanwhile_are_not_sent() -> None:
     assert state_of(server, 2) == "snapshot"
 
 
-def test_a_pipeline_goes_on_where_only_what_is_in_flight_is_gone() -> None:
+def test_pipelining_continues_if_only_entries_in_flight_are_compacted() -> None:
     """What node 2 has not acknowledged may be gone; what it is to get next is not."""
     server = leader()
     server.propose("y")
@@ -233,7 +235,7 @@ def test_a_pipeline_goes_on_where_only_what_is_in_flight_is_gone() -> None:
     assert server.raft.status()["progress"][2]["match_index"] == 11
 
 
-def test_a_pipeline_whose_next_entry_is_gone_needs_the_snapshot() -> None:
+def test_a_follower_whose_next_entry_is_compacted_needs_the_snapshot() -> None:
     server = in_office(config=RaftConfig(window_batches=1))
     for _ in range(5):
         server.propose("x")
@@ -245,7 +247,7 @@ def test_a_pipeline_whose_next_entry_is_gone_needs_the_snapshot() -> None:
     assert server.raft.status()["progress"][2]["next_index"] == 3
 
 
-def test_a_silent_pipeline_is_probed_where_the_log_starts() -> None:
+def test_a_silent_follower_is_probed_before_it_is_sent_a_snapshot() -> None:
     """It may have got what it could not acknowledge: ask, before the snapshot is transferred."""
     server = leader()
     server.propose("y")
@@ -290,7 +292,7 @@ def test_figure_5_3_a_log_that_holds_the_last_entry_of_the_snapshot_is_retained(
     assert server.raft.may_install(6, 1)
 
 
-def test_figure_5_3_a_log_that_holds_another_entry_there_is_discarded() -> None:
+def test_figure_5_3_a_log_that_conflicts_with_the_snapshot_is_discarded() -> None:
     server = Single(term=2, log=batches((1, 1), *[(2, 1)] * 8))
     server.step(2, append(4, (1, 1)))
     assert not server.raft.may_install(5, 2)
@@ -336,7 +338,7 @@ def test_an_install_begins_a_write_and_a_hard_state_after_it_another() -> None:
 
 
 @pytest.mark.parametrize("start", [3, 8, 10])
-def test_5_1_an_installed_follower_is_pipelined_to_at_its_next_answer(start: int) -> None:
+def test_5_1_pipelining_resumes_at_the_first_reply_after_an_install(start: int) -> None:
     """The leader's log may start at, or well below, the end of the snapshot that it sent."""
     network = Network(3)
     network.elect(1)
@@ -370,7 +372,7 @@ def test_5_1_an_installed_follower_is_pipelined_to_at_its_next_answer(start: int
 # -- how much of the log is of use to others ---------------------------------------------------
 
 
-def test_the_lowest_match_within_reach_says_what_others_still_need() -> None:
+def test_reachable_match_is_the_lowest_among_responsive_followers() -> None:
     server = leader()
     assert server.raft.reachable_match(server.now) == 9
     server.propose("y")
@@ -384,13 +386,13 @@ def test_the_lowest_match_within_reach_says_what_others_still_need() -> None:
     assert server.raft.reachable_match(server.now) == 10, "node 2 is out of reach"
 
 
-def test_a_new_leader_knows_of_nobody_what_he_has() -> None:
+def test_a_new_leader_assumes_that_followers_need_the_whole_log() -> None:
     server = Single(term=1, log=batches((1, 5)))
     server.lead()
     assert server.raft.reachable_match(server.now) == 0
 
 
-def test_the_configuration_at_an_index_is_the_last_one_up_to_there() -> None:
+def test_configuration_at_returns_the_last_one_up_to_the_index() -> None:
     log = [
         *batches((1, 1)),
         configuration_batch(voters(1, 2, 7), 1, 2),

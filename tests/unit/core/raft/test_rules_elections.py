@@ -90,7 +90,7 @@ def test_3_4_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
         assert server.role() is Role.FOLLOWER
 
 
-def test_3_4_without_communication_for_an_election_timeout_it_begins_an_election() -> None:
+def test_3_4_a_follower_campaigns_after_a_silent_election_timeout() -> None:
     server = Single()
     server.step(2, append(1))
     assert server.wait(T - 0.001) == []
@@ -172,7 +172,7 @@ def test_3_4_timeouts_are_drawn_at_random_from_a_fixed_interval() -> None:
     assert max(drawn) - min(drawn) > 0.9 * T
 
 
-def test_the_first_election_of_a_fresh_cluster_is_quick_and_only_that() -> None:
+def test_only_a_new_clusters_first_election_has_a_short_timeout() -> None:
     first = Single().raft.deadline() - 10.0
     assert first <= 0.011
     assert first < Single(configuration=voters(0, 1, 2)).raft.deadline() - 10.0 <= 0.15
@@ -219,7 +219,7 @@ def test_3_8_a_candidate_asks_only_when_its_term_and_own_vote_are_durable() -> N
     assert to(3, server.durable(), VoteRequest) == [VoteRequest(1, 0, 0, False, False)]
 
 
-def test_3_8_the_own_vote_counts_when_it_is_durable() -> None:
+def test_3_8_a_candidate_counts_its_own_vote_only_when_it_is_durable() -> None:
     server = Single(configuration=voters(1))
     server.disk_is_held = True
     server.time_out()
@@ -260,14 +260,14 @@ def test_only_a_pre_candidate_asks_again_on_a_new_link():
     assert server.turn() == asked[:1]
 
 
-def test_4_2_3_a_leader_refuses_as_well() -> None:
+def test_4_2_3_a_leader_refuses_vote_requests_of_any_term() -> None:
     server = Single()
     server.lead()
     assert not server.ask(3, vote(9, (9, 9)), VoteReply).granted
     assert (server.raft.role, server.raft.term) == (Role.LEADER, 1)
 
 
-def test_3_10_an_election_that_the_leader_asked_for_passes_over_stickiness() -> None:
+def test_3_10_a_transfer_election_bypasses_leader_stickiness() -> None:
     server = Single()
     server.step(2, append(1))
     assert server.ask(3, vote(2, transfer=True), VoteReply).granted
@@ -285,7 +285,7 @@ def test_6_2_a_leader_that_hears_no_quorum_for_an_election_timeout_steps_down() 
     assert (server.raft.term, server.raft.leader) == (1, None)
 
 
-def test_6_2_it_steps_down_by_itself_exactly_when_the_timeout_of_its_last_quorum_ends() -> None:
+def test_6_2_a_leader_steps_down_one_timeout_after_its_last_quorum_contact() -> None:
     server = in_office(configuration=voters(1, 2, 3, 4, 5))
     start = server.now
     for at in (0.2, 0.3):
@@ -301,7 +301,7 @@ def test_6_2_it_steps_down_by_itself_exactly_when_the_timeout_of_its_last_quorum
 # -- §9.6 pre-vote -----------------------------------------------------------------------------
 
 
-def test_9_6_a_pre_vote_changes_nothing_that_lasts_on_either_side() -> None:
+def test_9_6_a_pre_vote_changes_no_durable_state() -> None:
     asker, voter = Single(term=3), Single(node_id=2, term=3)
     voter.wait(T)
     asked = asker.time_out()
@@ -328,7 +328,7 @@ def test_9_6_the_term_rises_only_when_a_majority_would_grant() -> None:
     assert (server.raft.term, server.raft.role) == (3, Role.PRE_CANDIDATE)
 
 
-def test_9_6_refused_by_a_majority_it_becomes_a_follower_again() -> None:
+def test_9_6_a_pre_candidate_that_a_majority_refuses_becomes_a_follower() -> None:
     server = Single(term=3)
     server.time_out()
     server.step(2, VoteReply(3, 4, True, False))
@@ -337,7 +337,7 @@ def test_9_6_refused_by_a_majority_it_becomes_a_follower_again() -> None:
     assert server.role() is Role.FOLLOWER
 
 
-def test_9_6_a_pre_candidate_behind_in_terms_learns_the_present_one() -> None:
+def test_9_6_a_pre_candidate_adopts_the_higher_term_of_a_rejection() -> None:
     voter = Single(node_id=2, term=9)
     voter.wait(T)
     refusal = voter.ask(1, vote(4, pre=True), VoteReply)
@@ -359,7 +359,7 @@ def test_after_a_restart_no_vote_is_given_for_one_minimum_election_timeout() -> 
     assert server.ask(2, vote(2), VoteReply).granted
 
 
-def test_a_cluster_that_never_had_a_term_and_a_server_that_is_alone_start_at_once() -> None:
+def test_new_clusters_and_sole_voters_skip_the_voting_delay_at_startup() -> None:
     assert Single().ask(2, vote(1), VoteReply).granted
     alone = Single(term=8, configuration=voters(1))
     alone.time_out()
@@ -378,7 +378,7 @@ def test_a_cluster_that_never_had_a_term_and_a_server_that_is_alone_start_at_onc
     ],
     ids=["learner", "unknown", "witness"],
 )
-def test_who_may_not_lead_never_campaigns(configuration: Configuration) -> None:
+def test_learners_witnesses_and_non_members_never_campaign(configuration: Configuration) -> None:
     server = Single(configuration=configuration)
     assert server.raft.deadline() == math.inf
     assert server.wait(1000.0) == []
@@ -387,7 +387,7 @@ def test_who_may_not_lead_never_campaigns(configuration: Configuration) -> None:
     assert server.role() is Role.FOLLOWER
 
 
-def test_4_2_2_a_server_votes_without_asking_its_own_configuration() -> None:
+def test_4_2_2_a_server_votes_regardless_of_its_own_configuration() -> None:
     """§4.1: a vote is given to a candidate, and by a server, that its configuration lacks."""
     assert Single(configuration=voters(2, 3, learners=[1])).ask(4, vote(1), VoteReply).granted
 
@@ -405,7 +405,7 @@ def test_4_3_a_joint_election_needs_a_majority_of_both_halves() -> None:
     assert server.role() is Role.CANDIDATE
 
 
-def test_3_2_election_safety_who_was_not_elected_is_not_followed() -> None:
+def test_3_2_an_append_from_a_second_leader_of_one_term_is_refused() -> None:
     server = Single()
     server.step(2, append(1))
     with pytest.raises(RemoteProtocolError, match="in term 1, which node 2 leads"):
@@ -421,7 +421,7 @@ def test_the_vote_is_cleared_only_when_the_term_rises() -> None:
     assert not server.ask(3, vote(1), VoteReply).granted
 
 
-def test_3_4_who_knows_the_leader_of_a_term_votes_for_nobody_else_in_it() -> None:
+def test_3_4_a_follower_of_a_leader_grants_no_other_vote_in_that_term() -> None:
     server = Single()
     server.step(2, append(1))
     server.now += T

@@ -17,7 +17,7 @@ from tests.support.raft.single import Single, append, batches, in_office, to
 # -- limits and refusals -----------------------------------------------------------------------
 
 
-def test_proposals_are_refused_where_nobody_leads() -> None:
+def test_a_proposal_to_a_follower_raises_not_leader() -> None:
     server = Single()
     with pytest.raises(NotLeader, match="no leader is known"):
         server.propose("x")
@@ -94,7 +94,7 @@ def test_a_match_inside_a_batch_is_refused() -> None:
 # -- log time ----------------------------------------------------------------------------------
 
 
-def test_log_time_goes_on_from_the_log_with_the_leaders_own_clock() -> None:
+def test_log_time_continues_from_the_last_entry_at_the_leaders_clock_rate() -> None:
     server = Single(log=batches((1, 1), time=70_000), term=1)
     server.lead()
     started = server.raft.log_time
@@ -123,7 +123,7 @@ def test_log_time_never_falls_over_elections() -> None:
 # -- learners and joint configurations ---------------------------------------------------------
 
 
-def test_4_2_1_a_learner_gets_everything_and_counts_for_nothing() -> None:
+def test_4_2_1_a_learner_receives_entries_but_does_not_help_to_commit_them() -> None:
     server = in_office(configuration=voters(1, 2, 3, learners=[4, 5]))
     server.propose("a")
     sent = server.turn()
@@ -158,7 +158,7 @@ def test_a_batch_is_the_same_bytes_on_every_disk() -> None:
     assert command("one").count == 1
 
 
-def test_no_message_lifts_the_term_so_far_that_no_election_can_follow() -> None:
+def test_a_message_with_an_implausibly_high_term_is_refused() -> None:
     """Reproduces one vote's reply with the highest term there is: nobody could lead any more."""
     server = Single(term=3)
     server.time_out()
@@ -174,7 +174,7 @@ def test_no_message_lifts_the_term_so_far_that_no_election_can_follow() -> None:
     assert server.raft.term == 3 + TERM_JUMP_MAX
 
 
-def test_a_reply_to_a_vote_that_nobody_asked_for_raises_no_term() -> None:
+def test_only_a_reply_to_the_latest_campaign_can_raise_the_term() -> None:
     server = Single(term=3)
     server.step(2, VoteReply(9, 4, True, False))
     assert server.raft.term == 3
@@ -185,7 +185,7 @@ def test_a_reply_to_a_vote_that_nobody_asked_for_raises_no_term() -> None:
     assert server.raft.term == 9
 
 
-def test_an_append_of_a_leaders_own_term_does_not_stop_it() -> None:
+def test_a_leader_refuses_an_append_of_its_own_term() -> None:
     server = Single()
     server.lead()
     with pytest.raises(RemoteProtocolError, match="which node 1 leads"):

@@ -101,7 +101,7 @@ def test_6_4_a_later_round_confirms_the_earlier_ones() -> None:
     assert server.reads == {1: 1, 2: 1}
 
 
-def test_6_4_a_server_that_is_a_quorum_by_itself_answers_at_once() -> None:
+def test_6_4_a_sole_voter_confirms_reads_at_once() -> None:
     server = in_office(configuration=voters(1, learners=[2]))
     read(server, 5)
     assert server.reads == {5: 1}
@@ -114,7 +114,7 @@ def test_6_4_a_leader_that_steps_down_loses_its_reads() -> None:
     assert server.reads == {1: None, 2: None}
 
 
-def test_reads_are_bounded() -> None:
+def test_reads_beyond_the_pending_limit_are_refused() -> None:
     server = in_office(config=RaftConfig(pending_reads_max=3))
     read(server, 1, 2, 3)
     with pytest.raises(Overloaded, match="pending_reads_max"):
@@ -137,7 +137,7 @@ def test_6_4_a_follower_asks_the_leader_for_a_read_index() -> None:
     assert server.reads == {4: 9, 5: 9}
 
 
-def test_6_4_a_leader_answers_a_follower_and_lets_it_learn_the_commit() -> None:
+def test_6_4_a_leader_answers_a_forwarded_read_with_its_commit_index() -> None:
     server = in_office()
     server.propose("a")
     server.turn()
@@ -154,13 +154,13 @@ def test_6_4_a_follower_whose_leader_is_unknown_loses_the_read_at_once() -> None
     assert server.reads == {4: None}
 
 
-def test_bug_k5_who_is_asked_and_does_not_lead_refuses() -> None:
+def test_bug_k5_a_follower_refuses_a_read_index_request() -> None:
     server = Single()
     server.step(2, append(1))
     assert server.step(3, ReadIndexRequest(1, 4)) == [(3, ReadIndexReply(1, 4, 0))]
 
 
-def test_bug_c3_an_answer_to_a_question_of_an_earlier_life_is_void() -> None:
+def test_bug_c3_a_read_index_requested_before_a_restart_is_ignored() -> None:
     """The second trace of reads.py: the same term, leader and token, after a restart."""
     lives = [Single(term=1, seed=seed) for seed in (1, 2)]
     asked = []
@@ -205,7 +205,7 @@ def test_a_read_without_an_answer_is_lost_after_an_election_timeout() -> None:
     assert server.reads == {4: None}
 
 
-def test_a_read_on_any_server_of_a_cluster_sees_what_was_applied() -> None:
+def test_a_read_on_any_server_sees_all_committed_entries() -> None:
     network = Network(3)
     leader = network.run_until_led()
     network.propose(leader, "x")
@@ -229,7 +229,7 @@ def test_6_4_1_a_lease_starts_with_the_first_acknowledged_round_and_ends() -> No
     assert not server.raft.lease_valid(start + LEASE)
 
 
-def test_6_4_1_each_acknowledged_round_extends_it() -> None:
+def test_6_4_1_each_acknowledged_round_extends_the_lease() -> None:
     server = in_office()
     server.wait(0.1)
     sent = server.now
@@ -272,7 +272,7 @@ def test_6_4_1_a_follower_has_no_lease() -> None:
     assert not server.raft.lease_valid(server.now)
 
 
-def test_6_4_1_a_server_alone_always_has_one() -> None:
+def test_6_4_1_a_sole_voter_always_has_a_lease() -> None:
     server = in_office(configuration=voters(1))
     assert server.raft.lease_valid(server.now + 1e6)
 
@@ -298,7 +298,7 @@ def stages(server: Single) -> list[str]:
     return [e.stage for e in server.trace if isinstance(e, TransferChanged)]
 
 
-def test_3_10_a_target_that_is_up_to_date_is_told_at_once() -> None:
+def test_3_10_an_up_to_date_target_gets_timeout_now_at_once() -> None:
     server = in_office()
     assert to(2, transfer(server, 2), TimeoutNow) == [TimeoutNow(1)]  # type: ignore[arg-type]
 
@@ -321,14 +321,14 @@ def test_3_10_the_target_campaigns_at_once_without_a_pre_vote() -> None:
     assert to(3, asked, VoteRequest) == [VoteRequest(2, 1, 1, False, True)]
 
 
-def test_3_10_only_the_leader_may_ask_for_it() -> None:
+def test_3_10_timeout_now_is_accepted_only_from_the_leader() -> None:
     server = Single()
     server.step(2, append(1))
     assert server.step(3, TimeoutNow(1)) == []
     assert server.role() is Role.FOLLOWER
 
 
-def test_3_10_it_is_given_up_after_an_election_timeout_and_proposals_are_accepted_again() -> None:
+def test_3_10_a_transfer_is_aborted_after_an_election_timeout() -> None:
     server = in_office()
     server.propose("a")
     server.turn()
@@ -340,7 +340,7 @@ def test_3_10_it_is_given_up_after_an_election_timeout_and_proposals_are_accepte
     server.propose("b")
 
 
-def test_3_10_the_target_is_told_again_with_each_heartbeat() -> None:
+def test_3_10_timeout_now_is_resent_with_each_heartbeat() -> None:
     server = in_office()
     transfer(server, 2)
     assert to(2, server.wait(0.1), TimeoutNow) == [TimeoutNow(1)]
@@ -356,7 +356,7 @@ def test_3_10_without_a_target_the_voter_that_is_furthest_along_is_chosen() -> N
 
 
 @pytest.mark.parametrize("target", [4, 5, 9])
-def test_3_10_who_cannot_lead_is_no_target(target: int) -> None:
+def test_3_10_a_transfer_to_a_member_that_cannot_lead_is_refused(target: int) -> None:
     configuration = Configuration(
         voters=frozenset(map(NodeId, (1, 2, 5))),
         learners=frozenset([NodeId(4)]),
@@ -384,7 +384,7 @@ def test_3_10_transfer_needs_a_leader_and_a_follower() -> None:
     assert transfer(in_office(), 1) == [], "already there"
 
 
-def test_3_10_the_cluster_goes_on_under_the_target() -> None:
+def test_3_10_a_transfer_elects_its_target_quickly_and_loses_no_write() -> None:
     network = Network(5)
     leader = network.run_until_led()
     network.propose(leader, "before")
@@ -410,7 +410,7 @@ def test_status_is_plain_data() -> None:
     assert isinstance(to(2, server.wait(0.1), Append)[0], Append)
 
 
-def test_a_follower_that_was_refused_rests_before_it_asks_again() -> None:
+def test_a_follower_backs_off_after_a_refused_read_index_request() -> None:
     """Reproduces seed 309934: a leader that had started again was asked as fast as it refused."""
     server = Single()
     server.step(2, append(1))
@@ -424,7 +424,7 @@ def test_a_follower_that_was_refused_rests_before_it_asks_again() -> None:
     assert questions(server.wait(0))
 
 
-def test_a_new_leader_is_asked_at_once_though_the_old_one_has_refused() -> None:
+def test_a_new_leader_ends_the_backoff_of_read_index_requests() -> None:
     server = Single()
     server.step(2, append(1))
     (question,) = questions(read(server, 1))

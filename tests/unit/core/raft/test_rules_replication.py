@@ -65,7 +65,7 @@ def test_3_5_a_leader_retries_indefinitely_until_all_store_all() -> None:
     assert network.nodes[slow].applied == [f"x{i}" for i in range(30)]
 
 
-def test_3_5_later_appends_and_heartbeats_tell_the_commit_index() -> None:
+def test_3_5_later_appends_and_heartbeats_carry_the_commit_index() -> None:
     server = in_office()
     server.propose("a")
     server.turn()
@@ -127,7 +127,7 @@ def test_3_5_a_term_that_the_leader_has_as_well_is_not_skipped() -> None:
     ],
     ids="abcdef",
 )
-def test_3_5_figure_3_6_every_follower_is_brought_into_line(
+def test_3_5_figure_3_6_every_followers_log_converges_to_the_leaders(
     follower_terms: str,
 ) -> None:
     mine, theirs = (
@@ -147,7 +147,7 @@ def test_3_5_figure_3_6_every_follower_is_brought_into_line(
 # -- §3.6 safety -------------------------------------------------------------------------------
 
 
-def test_3_6_2_an_entry_of_an_earlier_term_is_committed_only_through_one_of_the_own() -> None:
+def test_3_6_2_old_entries_commit_only_with_an_entry_of_the_current_term() -> None:
     server = Single(term=1, log=batches((1, 4)), configuration=voters(1, 2, 3))
     server.lead()
     server.acknowledge(2, 4)
@@ -166,7 +166,7 @@ def test_6_4_a_leader_starts_its_term_with_an_entry_of_its_own() -> None:
     assert server.raft.is_leader_ready
 
 
-def test_3_2_leader_append_only() -> None:
+def test_3_2_a_leader_queues_no_truncation_of_its_own_log() -> None:
     network = Network(3)
     leader = network.run_until_led()
     for i in range(20):
@@ -212,7 +212,7 @@ def test_10_2_1_an_entry_may_commit_before_the_leaders_own_disk_has_it() -> None
 # -- commit updates ----------------------------------------------------------------------------
 
 
-def test_a_commit_is_told_at_once_only_to_followers_on_which_clients_wait() -> None:
+def test_a_commit_is_announced_at_once_only_to_followers_with_waiting_clients() -> None:
     server = in_office()
     server.propose("a")
     server.turn()
@@ -266,7 +266,7 @@ def test_a_follower_with_less_room_in_its_window_is_sent_less_than_the_others() 
     assert [[b.last_index for b in m.batches] for m in to(3, sent, Append)] == [[3]]
 
 
-def test_what_a_follower_is_sent_later_than_the_others_says_what_holds_by_then() -> None:
+def test_a_delayed_append_carries_the_current_commit_index() -> None:
     server = in_office(config=RaftConfig(window_batches=1))
     server.propose("a")
     server.turn()
@@ -288,7 +288,7 @@ def test_an_append_is_split_at_its_limit() -> None:
 
 
 @pytest.mark.parametrize("size", [1023, 1024, 1025, 65535, 65536, 65537])
-def test_bug_b13_a_batch_beyond_every_limit_travels_alone(size: int) -> None:
+def test_bug_b13_a_batch_larger_than_the_window_is_still_replicated(size: int) -> None:
     config = RaftConfig(append_bytes_max=1024, window_bytes=4096)
     network = Network(3, config=config)
     leader = network.run_until_led()
@@ -321,7 +321,7 @@ def test_a_pipeline_without_replies_for_an_election_timeout_becomes_a_probe() ->
     assert server.raft.status()["progress"][2]["state"] == "pipeline"
 
 
-def test_old_batches_are_asked_from_storage_and_sent_when_read() -> None:
+def test_uncached_batches_are_read_from_storage_and_then_sent() -> None:
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))
     server.raft.step(NodeId(2), AppendReply(2, 1, False, 8, 0, 2, 3, 0, False), server.now)
@@ -337,7 +337,7 @@ def test_old_batches_are_asked_from_storage_and_sent_when_read() -> None:
     assert [m.batches for m in to(2, server.turn(), Append)] == [old[2:5]]
 
 
-def test_batches_read_back_too_late_are_not_sent() -> None:
+def test_batches_from_an_outdated_storage_read_are_not_sent() -> None:
     old = batches(*[(1, 1)] * 8)
     server = in_office(log=old, term=1)
     server.raft.log_read(NodeId(2), old)
@@ -350,7 +350,7 @@ def test_batches_read_back_too_late_are_not_sent() -> None:
     assert [r.first_index for r in server.last.log_reads] == [3]
 
 
-def test_batches_read_back_keep_to_the_window() -> None:
+def test_batches_from_storage_respect_the_window() -> None:
     """Reproduces a window of 2 batches with 8 in flight: storage counts only bytes."""
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096, window_batches=2))
@@ -359,7 +359,7 @@ def test_batches_read_back_keep_to_the_window() -> None:
     assert [m.batches for m in to(2, server.turn(), Append)] == [old[2:4]]
 
 
-def test_what_was_read_back_beyond_the_window_is_not_read_again() -> None:
+def test_batches_from_storage_that_exceed_the_window_are_not_read_again() -> None:
     """Reproduces a leader that read a megabyte for each window of small batches."""
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096, window_batches=2))
@@ -374,7 +374,7 @@ def test_what_was_read_back_beyond_the_window_is_not_read_again() -> None:
         assert not server.last.log_reads
 
 
-def test_batches_read_back_that_a_late_answer_has_settled_are_not_sent() -> None:
+def test_batches_from_storage_that_were_acknowledged_meanwhile_are_not_sent() -> None:
     """Reproduces a leader that ended with "sent 181, next is 184"."""
     old = batches(*[(1, 1)] * 8)
     server = leader_with_empty_cache(old, config=RaftConfig(cache_bytes=4096))

@@ -215,7 +215,7 @@ class Player:
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_script(path: Path, rewrite: bool) -> None:
+def test_each_raft_script_produces_its_recorded_output(path: Path, rewrite: bool) -> None:
     text = path.read_text()
     player = Player()
     played: list[str] = []
@@ -233,5 +233,5 @@ def test_script(path: Path, rewrite: bool) -> None:
     assert result == text
 
 
-def test_there_are_scripts() -> None:
+def test_the_raft_scripts_are_found() -> None:
     assert len(SCRIPTS) >= 10

@@ -27,7 +27,7 @@ def put(client: Client, count: int, value: bytes = VALUE) -> None:
         client.send(client.commands([["m", "map", 1, {}], "set", [str(number), value]]))
 
 
-def test_what_collected_while_a_server_was_cut_off_goes_out_in_small_frames() -> None:
+def test_a_backlog_from_a_partition_is_forwarded_in_small_frames() -> None:
     """Reproduces a server that never recovered: all of it made one frame that no link takes."""
     world, follower, clients = follower_with_clients(6)
     sizes: list[int] = []
@@ -118,7 +118,7 @@ def test_a_small_write_leaves_first_after_a_cut_however_much_others_have_waiting
         assert revisions == sorted(revisions), "a session's commands keep their order"
 
 
-def test_those_who_fill_a_server_leave_room_for_who_sends_little() -> None:
+def test_busy_clients_leave_buffer_space_for_a_quiet_one() -> None:
     """Reproduces a client that was not read while the commands of others used up all room."""
     world, follower, clients = follower_with_clients(10, pending_bytes_max=1 << 20)
     world.pass_on = lambda one: [] if follower in (one.sender, one.target) else [one]

@@ -15,7 +15,7 @@ def commands(count: int = 1) -> Group:
     return Group(Kind.COMMANDS, count, b"x" * 10)
 
 
-def test_what_arrived_is_routed_once() -> None:
+def test_a_command_is_routed_to_the_leader_once() -> None:
     outstanding = opened()
     group = commands()
     assert outstanding.take("leader 1", 0.0) == []
@@ -195,7 +195,7 @@ def test_a_session_is_closed_behind_its_last_command() -> None:
     assert taken[-1] is closing
 
 
-def test_what_was_applied_before_it_had_its_turn_is_not_routed() -> None:
+def test_commands_that_were_applied_while_queued_are_not_routed() -> None:
     """Another server had brought it into the log."""
     outstanding = crowded(1, 60)
     closing = Group(Kind.CLOSE_SESSION, 1, b"c")

@@ -81,7 +81,7 @@ def test_a_leader_that_may_not_propose_yet_keeps_a_bounded_part_of_what_is_forwa
     assert router.counts.groups_dropped == 6, "they come again"
 
 
-def test_what_the_log_has_taken_since_it_refused_some_is_not_waited_for() -> None:
+def test_routing_does_not_wait_for_a_sequence_that_is_already_applied() -> None:
     """The log refused 1, which told too much for one batch, but took 2, which lay behind the second
     1. The leader waited for 2 to come again, and dropped 3 for ever.
     """

@@ -61,7 +61,7 @@ def shortage_of(member):
 
 
 @pytest.mark.parametrize("supply", Supply)
-def test_it_is_low_below_the_reserve_and_until_it_has_a_quarter_more(supply: Supply) -> None:
+def test_a_shortage_begins_below_the_reserve_and_ends_a_quarter_above_it(supply: Supply) -> None:
     _, member = one_server(100_000, 100_000)
     states = []
     for free_bytes in (500_000, 100_000, 99_999, 100_000, 124_999, 125_000, 100_000, 0):
@@ -161,7 +161,7 @@ def test_a_leader_announces_a_change_and_repeats_it_only_while_it_is_short() -> 
     assert shortage_of(world[2]) is None
 
 
-def test_what_a_leader_said_lapses_so_that_a_lost_all_clear_keeps_nobody_out() -> None:
+def test_a_leaders_shortage_report_expires_unless_it_is_repeated() -> None:
     world, _ = one_server(count=3)
     there, term = world[2].replica.space.cluster, world[2].replica.raft.term
     there.heard_shortage(LEADER, term, SHORT, 10.0)
@@ -193,7 +193,7 @@ def test_a_report_survives_its_frame(shortage) -> None:
 
 
 @pytest.mark.parametrize("shortage", [None, SHORT, SHORT_OF_MEMORY])
-def test_it_travels_in_a_frame_of_its_own(shortage: Shortage | None) -> None:
+def test_a_shortage_is_unchanged_by_encoding_and_decoding(shortage: Shortage | None) -> None:
     ((_, _, body),) = FrameReader(1 << 10).feed(encode_shortage(7, shortage))
     assert decode_shortage(LEADER, body) == (7, shortage)
 
@@ -246,7 +246,7 @@ def test_a_frame_of_which_nothing_frees_is_refused_as_a_whole() -> None:
     ],
     ids=["mixed", "mixed and perhaps repeated", "perhaps repeated", "freeing", "by name"],
 )
-def test_what_cannot_be_refused_as_a_whole_keeps_its_sequences(
+def test_a_partly_refused_frame_keeps_its_sequence_numbers(
     operations: list[Any], is_new: bool, expected: list[Any]
 ) -> None:
     taken = sift(frame(*operations), SHORT, is_freeing, is_new=is_new)
@@ -274,7 +274,7 @@ def test_the_message_names_the_server_its_room_its_reserve_and_what_to_do() -> N
     assert StorageFull.applied == "no"
 
 
-def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_proposed() -> None:
+def test_the_leader_checks_forwarded_commands_for_disk_space_again() -> None:
     """The frames that three servers had taken filled disks whose reserve was smaller than those."""
     world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16)).with_leader()
     leader = world.leader

@@ -28,5 +28,5 @@ async def test_the_clock_jumps_by_the_time_in_suspension() -> None:
     assert 3600.0 <= clock() - before < 3601.0
 
 
-def test_this_system_tells_it() -> None:
+def test_the_time_spent_suspended_is_available_on_this_system() -> None:
     assert SUSPENDED() >= 0.0

@@ -114,13 +114,13 @@ def test_version_2_mounted_beside_version_1(system):
     assert system.look() == 100
 
 
-def test_where_little_is_left_what_the_process_has_free_is_added(system: System) -> None:
+def test_free_heap_space_counts_when_system_memory_is_low(system: System) -> None:
     """Else a server that was low once would stay so: Python keeps what was deleted."""
     assert system.look(plenty_mib=900) == 900
     assert system.look(plenty_mib=901) == 907
 
 
-def test_what_the_process_has_free_counts_for_no_more_than_the_system_leaves(
+def test_free_heap_space_counts_at_most_as_much_as_free_system_memory(
     system: System,
 ) -> None:
     """It may not fit what comes next: many small gaps are no room for one large value."""
@@ -146,7 +146,7 @@ def test_blocks_that_python_has_freed_are_free_until_it_takes_more_than_ever() -
     assert found == [0, 400, 300, 440, 0, 550]
 
 
-def test_what_was_deleted_is_found() -> None:
+def test_deleted_objects_count_as_free_heap_space() -> None:
     heap, values = Heap(), [bytes(3000) for _ in range(10_000)]
     before = heap.free(0)
     kept = values[::100]

@@ -195,7 +195,7 @@ def test_stopping_nothing_is_answered(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("again", [1, 2, 5])
-def test_what_was_frozen_for_one_that_was_stopped_goes_into_the_next(
+def test_a_stopped_compactions_changes_carry_over_to_the_next(
     bench: Bench, sleeps: pytest.MonkeyPatch, again: int
 ) -> None:
     """Or what died in between would live for ever."""
@@ -210,7 +210,7 @@ def test_what_was_frozen_for_one_that_was_stopped_goes_into_the_next(
     assert bench.store.compaction.index == bench.history.history.index
 
 
-def test_what_was_frozen_of_a_state_that_was_replaced_is_forgotten(
+def test_a_stopped_compactions_changes_are_dropped_after_a_newer_snapshot(
     bench: Bench, sleeps: pytest.MonkeyPatch
 ) -> None:
     """A snapshot that reaches further was installed meanwhile: what died then would die again."""
@@ -265,7 +265,7 @@ def test_the_last_of_a_disk_is_left_to_the_log(bench: Bench) -> None:
     bench.check()
 
 
-def test_it_is_done_later_at_the_same_index(bench: Bench) -> None:
+def test_a_compaction_that_ran_out_of_space_is_retried_at_the_same_index(bench: Bench) -> None:
     """What comes with the second try is empty."""
     frozen = bench.freeze(60)
     again = attrs.evolve(frozen, ledger=Ledger(), records={})
@@ -316,19 +316,19 @@ def pace(log_bytes: int = 0, **options: Any) -> Pace:
     return Pace(StorageConfig(**options), log_bytes)
 
 
-def test_it_takes_its_part_of_a_core() -> None:
+def test_compaction_pauses_to_keep_to_its_duty_cycle() -> None:
     assert pace(compaction_duty=0.25).pause_s(0.001, 0) == pytest.approx(0.003)
     assert pace(compaction_duty=1.0).pause_s(0.001, 0) == 0.0
 
 
-def test_it_writes_no_faster_than_it_may() -> None:
+def test_compaction_pauses_to_keep_to_its_write_rate() -> None:
     one = pace(compaction_bytes_per_s=2000, compaction_duty=1.0)
     assert one.pause_s(0.001, 500) == pytest.approx(0.25)
     assert one.pause_s(0.001, 500) == 0.0, "nothing new was written"
     assert one.pause_s(0.001, 600) == pytest.approx(0.05)
 
 
-def test_it_hurries_where_much_log_waits() -> None:
+def test_compaction_speeds_up_as_the_log_grows() -> None:
     """Twice as much as a compaction begins with is usual; four times that, and it is as urgent."""
     config = {"compaction_log_bytes": 2000, "compaction_duty": 0.1, "compaction_bytes_per_s": 2000}
     assert pace(4000, **config).pause_s(0.001, 0) == pytest.approx(0.009)

@@ -70,7 +70,7 @@ class Desk:
         return link
 
 
-def test_who_says_nothing_keeps_nobody_out() -> None:
+def test_silent_connections_are_evicted_for_new_clients() -> None:
     """Reproduces newcomers that were refused while 4,096 connections had not said hello."""
     desk = Desk()
     silent = [desk.come() for _ in range(3)]
@@ -94,7 +94,7 @@ def test_a_connection_without_a_session_gives_way_and_hears_why() -> None:
     assert b"overloaded" in idle.writes[-1]
 
 
-def test_where_all_have_sessions_the_newcomer_is_refused_and_nobody_else() -> None:
+def test_a_server_full_of_sessions_refuses_only_the_new_client() -> None:
     desk = Desk()
     links = [desk.open_session(number) for number in range(3)]
     newcomer = desk.come(HELLO)
@@ -207,7 +207,7 @@ def test_a_member_has_one_link_and_the_newest_counts() -> None:
     assert speaking.keys() == {3}, "who speaks as member 2 next is no copy of it"
 
 
-def test_who_has_not_said_hello_in_time_is_sent_away() -> None:
+def test_a_connection_that_sends_no_hello_in_time_is_closed() -> None:
     desk = Desk(hello_timeout_s=2.0)
     greeted, silent = desk.come(HELLO), desk.come()
     desk.world.run(1.9)

@@ -42,7 +42,7 @@ class Refusing:
         raise NotAMember("member 3 has been removed from this cluster")
 
 
-async def test_who_is_no_member_any_more_closes_its_link_and_nothing_else() -> None:
+async def test_a_removed_members_welcome_fails_only_its_link() -> None:
     """Reproduces a removed server that came back, and ended those that reached it first."""
     peers = Peers(None, random.Random(1), 1.0, lambda node_id, told: None, lambda: None, {})  # type: ignore[arg-type]
     peers.peer_handshake = Refusing()  # type: ignore[assignment]

@@ -40,7 +40,7 @@ def test_a_snapshot_is_told_in_bytes_and_then_in_entries(changed: Any, said: str
     assert str(of_snapshot(RECEIVING | changed)) == said
 
 
-def test_it_is_said_now_and_then_and_not_for_what_is_short(
+def test_progress_is_logged_periodically_and_only_for_long_tasks(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)

@@ -60,7 +60,9 @@ def test_the_replayed_and_compacted_state_is_the_members_own(*, compacted: bool)
     assert member.files.contents() == before, "it only reads"
 
 
-def test_it_is_saved_without_all_machines_that_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_offline_compaction_marks_every_unsavable_resource_as_broken(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a rescue that failed as soon as there were two of them."""
     world = filled(compacted=False)
     for name in "ab":

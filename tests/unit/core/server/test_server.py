@@ -32,7 +32,7 @@ async def answer(server: Server, then: Callable[[], object] = lambda: None) -> N
     await answered.wait()
 
 
-async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn() -> None:
+async def test_work_that_a_disk_callback_makes_due_runs_in_the_same_turn() -> None:
     files = MemoryFiles()
     async with MemoryTransport(MemoryNetwork()) as transport, anyio.create_task_group() as tasks:
         server = Server(NodeConfig(), Registry.of([]), files, transport, clock=lambda: NOW)

@@ -88,7 +88,7 @@ def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round
 
 
 @pytest.mark.parametrize(("length", "is_tried"), [(0, False), (1, True), (300, True), (301, False)])
-def test_what_is_told_and_cannot_be_an_address_is_not_tried(length: int, is_tried: bool) -> None:
+def test_an_advertised_address_of_invalid_length_is_not_tried(length: int, is_tried: bool) -> None:
     addresses = addresses_of()
     addresses.begin_search(served(addresses, members=["x" * length]), 10.0, 0.0)
     assert ("x" * length in [addresses.next().address for _ in range(4)]) == is_tried
@@ -120,7 +120,7 @@ def test_members_are_refused_if_any_is_no_text() -> None:
         (100_000, 1.0, 1.0, 1.0),  # a fifth of the session's timeout
     ],
 )
-def test_of_a_crowd_that_loses_its_server_who_has_least_time_comes_back_first(
+def test_clients_closest_to_expiry_reconnect_first_in_a_large_fleet(
     sessions: int, share: float, freshness: float, wait_s: float
 ) -> None:
     addresses = addresses_of("ab", share)
@@ -243,7 +243,7 @@ def test_a_crowd_goes_to_a_new_leader_only_after_a_timeout_and_then_slowly(
     assert addresses.leader_at(present) == 10.0 + wait_s
 
 
-def test_to_hear_of_the_same_leader_again_does_not_put_the_move_off() -> None:
+def test_a_repeated_leader_report_does_not_postpone_the_move_to_it() -> None:
     addresses = addresses_of()
     present = following(addresses)
     addresses.update_leader(present, 10.0, 0, "")

@@ -122,7 +122,7 @@ def test_tiny_commands_fill_the_window_too() -> None:
     assert 200 < len(client.core.pipeline.in_flight) < WINDOW_BYTES // COMMAND_BYTES
 
 
-def test_what_was_issued_before_closing_is_sent_whatever_the_pace() -> None:
+def test_closing_sends_all_queued_commands_regardless_of_pacing() -> None:
     client = with_backlog(1000)
     client.core.close(client.now)
     client.turn()
@@ -196,7 +196,7 @@ async def deliver_after(server, seconds):
 
 
 @in_virtual_time
-async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -> None:
+async def test_a_command_that_awaits_a_connection_times_out_instead_of_being_shed() -> None:
     async with world(limits=LimitsConfig(session_window=1)) as (client, server, _):
         counter = client.resource("n", "counter")
         await counter.command("add", 0)

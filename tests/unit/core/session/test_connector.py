@@ -209,7 +209,7 @@ def test_each_step_gives_the_leader_time_anew() -> None:
     assert client.disconnects == ["no answer within 0.5 s"]
 
 
-def test_what_comes_on_a_connection_that_was_given_up_is_not_taken_for_the_leaders() -> None:
+def test_the_end_of_an_abandoned_connection_does_not_affect_a_trial() -> None:
     client = ready()
     follow(client)
     client.core.disconnected(99, "reset", client.now)
@@ -350,7 +350,7 @@ def test_a_server_that_sends_what_is_long_is_not_left(what: str) -> None:
 
 
 @pytest.mark.parametrize("what", ["a frame that stands still", "another connection", "old events"])
-def test_what_brings_nothing_new_buys_a_server_no_time(what: str) -> None:
+def test_traffic_without_progress_does_not_postpone_a_failover(what: str) -> None:
     client = ready()
     target = client.opened()
     client.event(30, 0, b"new")
@@ -367,7 +367,7 @@ def test_what_brings_nothing_new_buys_a_server_no_time(what: str) -> None:
     assert client.trial
 
 
-def test_what_a_server_sends_for_long_does_not_keep_a_client_that_may_lose_its_session() -> None:
+def test_a_long_reply_does_not_postpone_a_failover_past_the_sessions_deadline() -> None:
     client = ready()
     client.do(client.opened())
     for part in range(1, 10):
@@ -443,7 +443,7 @@ def test_a_client_whose_loop_stood_still_looks_at_what_has_arrived_first() -> No
     assert client.state_names == ["connected"]
 
 
-def test_what_is_issued_while_no_server_serves_was_certainly_not_applied() -> None:
+def test_a_command_that_was_never_sent_fails_with_session_expired() -> None:
     client = ready()
     target = client.opened()
     client.do(target)
@@ -557,7 +557,7 @@ def test_the_server_that_a_client_moved_to_is_tried_again() -> None:
     assert "lead-2:1 (connection refused)" in client.core.connector.describe()
 
 
-def test_of_the_addresses_that_servers_tell_a_round_has_one_as_they_may_be_out_of_reach() -> None:
+def test_advertised_addresses_alternate_with_configured_ones() -> None:
     client = Driver(addresses=("a:1",)).ready(limits={"members": ["b:1", "c:1", "d:1"]})
     client.lose()
     for _ in range(12):
@@ -752,7 +752,7 @@ def test_a_welcome_may_come_in_pieces() -> None:
     assert client.frames(FrameType.OPEN_SESSION)
 
 
-def test_what_comes_behind_a_refusal_is_passed_over() -> None:
+def test_frames_after_a_refusal_are_ignored() -> None:
     client = Driver()
     client.connected()
     refusal = (FrameType.REFUSED, 0, pack(["overloaded", "too many connections"]))
@@ -821,7 +821,9 @@ def test_once_a_cluster_has_moved_the_addresses_that_were_given_are_tried_in_tur
 
 
 @pytest.mark.parametrize("closes_first", [True, False])
-def test_who_closes_in_a_hurry_on_the_way_to_the_leader_closes_there(closes_first: bool) -> None:
+def test_a_hurried_close_during_a_move_closes_the_session_on_the_new_server(
+    closes_first: bool,
+) -> None:
     """Reproduces a cancelled client whose locks stayed held until its session expired."""
     client = ready()
     follow(client)

@@ -53,7 +53,7 @@ def test_a_machines_own_event_does_not_delete_its_resource_whatever_it_is_called
 
 
 @pytest.mark.parametrize("batch", [7, [10, 0], [10, "0", []]])
-def test_what_is_no_batch_is_refused(batch: object) -> None:
+def test_a_malformed_event_batch_is_a_protocol_error(batch: object) -> None:
     with pytest.raises(RemoteProtocolError, match="a batch must be"):
         chain_with_target()[0].receive([batch], [])
 

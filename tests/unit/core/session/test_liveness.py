@@ -92,7 +92,7 @@ def test_a_sign_is_due_at_once_when_a_small_share_of_what_servers_keep_is_exceed
         signs.number_keep_alive(100.0)
 
 
-def test_what_came_on_a_lost_connection_makes_no_sign_due() -> None:
+def test_data_from_a_lost_connection_triggers_no_heartbeat() -> None:
     signs = signs_of_life()
     signs.received_events(LIMITS.session_events_max, 0)
     signs.received_results(1, LIMITS.session_result_bytes_max)
@@ -131,7 +131,7 @@ def test_new_patience_counts_for_what_is_owed_already() -> None:
     assert doubt.due_at == 101.0
 
 
-def test_what_is_long_puts_a_doubt_off_and_raises_none() -> None:
+def test_postponing_the_failure_detector_does_not_start_it() -> None:
     doubt = trusting()
     doubt.postpone(99.0)
     assert doubt.due_at == NEVER

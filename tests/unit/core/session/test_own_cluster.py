@@ -141,7 +141,7 @@ def test_a_server_whose_cluster_has_not_begun_is_asked_without_checks() -> None:
     assert not client.core.connector.addresses.cluster.is_checked
 
 
-def test_and_what_it_names_leads_to_no_cluster() -> None:
+def test_an_address_advertised_before_founding_cannot_choose_the_cluster() -> None:
     cluster = OwnCluster(["a"])
     cluster.welcomed("a", b"", (), is_check=False)
     with pytest.raises(
@@ -192,7 +192,7 @@ def test_only_a_given_address_leads_it_to_another_cluster() -> None:
     assert (cluster.seen_id, cluster.id) == (OTHER, b""), "its successor is none other"
 
 
-def test_what_was_silent_is_checked_again_for_the_next_cluster() -> None:
+def test_silent_addresses_are_checked_again_when_the_cluster_changes() -> None:
     cluster = OwnCluster(list("abc"))
     cluster.welcomed("a", CLUSTER, (), is_check=False)
     cluster.check_failed("c")
@@ -243,7 +243,7 @@ def test_a_later_check_waits_for_a_slow_server() -> None:
     assert client.state_names == ["connected", "closed"]
 
 
-def test_where_another_cluster_begins_later_is_found_as_well() -> None:
+def test_a_foreign_cluster_that_appears_later_at_an_address_is_reported() -> None:
     """Reproduces two clients with one list in one lock: a server had lost its disk, and begun anew,
     before the others were up.
     """

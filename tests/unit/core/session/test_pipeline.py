@@ -94,7 +94,7 @@ def test_the_window_of_bytes_is_used_to_the_last_and_what_is_answered_makes_room
 
 @pytest.mark.parametrize(("room_bytes", "frames"), [(3 * SIZE, ["bcd"]), (2 * SIZE, [])])
 @pytest.mark.parametrize("narrow", ["window", "pace"])
-def test_what_is_together_waits_for_room_for_all_or_until_nothing_is_in_flight(
+def test_a_transaction_waits_until_it_fits_or_nothing_is_in_flight(
     narrow: str, room_bytes: int, frames: list[str]
 ) -> None:
     pipeline = pipeline_of(SIZE + room_bytes if narrow == "window" else MUCH)
@@ -130,7 +130,7 @@ def test_a_command_that_was_never_issued_withdraws_no_other() -> None:
     assert send(pipeline) == ["a"]
 
 
-def test_what_is_sent_again_keeps_to_a_smaller_window_and_goes_before_anything_new() -> None:
+def test_resent_commands_respect_the_window_and_precede_new_ones() -> None:
     pipeline = pipeline_of()
     send(pipeline, "a b c")
     pipeline.apply_limits(LimitsConfig(session_window=2), MUCH)
@@ -308,7 +308,7 @@ def test_a_refusal_does_not_pass_over_what_is_still_to_be_sent_again() -> None:
     assert spelled(pipeline.resend_frames(7, 0)) == ["ab"]
 
 
-def test_what_is_taken_back_leaves_again_unchanged_and_before_what_waits() -> None:
+def test_refused_commands_are_resent_before_queued_ones() -> None:
     pipeline = pipeline_of()
     send(pipeline, "a b")
     issue(pipeline, "c")

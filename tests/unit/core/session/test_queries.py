@@ -101,9 +101,7 @@ def test_a_frame_of_reads_is_filled_up_to_its_bytes_its_count_or_a_quarter_of_wh
 
 
 @pytest.mark.parametrize(("lacking_bytes", "count"), [(0, 4), (1, 3)])
-def test_what_may_wait_at_the_server_is_used_to_the_last_byte(
-    lacking_bytes: int, count: int
-) -> None:
+def test_reads_fill_the_servers_byte_limit_exactly(lacking_bytes: int, count: int) -> None:
     (frame,) = reads_of(1).take_frames(0, 0, 0)
     room_bytes = 4 * (READ_OVERHEAD_BYTES + len(frame)) - lacking_bytes
     limits = LimitsConfig(pending_read_bytes_per_client=2 * room_bytes, frame_operations_max=1)

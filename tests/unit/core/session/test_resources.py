@@ -83,7 +83,7 @@ def test_no_event_finds_a_target_that_was_deleted_or_dropped() -> None:
     assert not targets.drop(deleted), "there is nothing to close"
 
 
-def test_what_stays_open_is_not_closed_while_it_is_in_use_again_but_afterwards() -> None:
+def test_a_resource_that_stayed_open_is_closed_after_its_next_use() -> None:
     targets = Targets()
     old = opened(targets)
     targets.drop(old)
@@ -103,7 +103,7 @@ def test_nothing_stays_to_be_closed_when_the_session_has_ended() -> None:
     assert targets.take_open() is None
 
 
-def test_what_the_session_leaves_goes_by_name_also_when_it_is_opened_again() -> None:
+def test_a_resource_that_the_session_left_is_addressed_by_name() -> None:
     targets = Targets()
     kept, left = opened(targets, "kept", 5), opened(targets, "left", 6)
     assert named(left) == 6
@@ -113,7 +113,7 @@ def test_what_the_session_leaves_goes_by_name_also_when_it_is_opened_again() -> 
     assert (left.id, named(left)) == (7, left.by_name)
 
 
-def test_what_a_newer_target_never_opens_is_still_closed() -> None:
+def test_a_resource_is_closed_even_if_its_latest_proxy_never_opened_it() -> None:
     """As after `cluster.map(name).set(...)` and then `cluster.map(name).get(...)`."""
     targets = Targets()
     writer = opened(targets)

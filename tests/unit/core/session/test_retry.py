@@ -18,7 +18,7 @@ from folkmoot.core.session.retry import is_retried, retry_delay
         (errors.PermissionDenied, False, False),
     ],
 )
-def test_which_errors_are_retried(kind, at_first, later):
+def test_retrying_depends_on_the_error_and_on_earlier_success(kind, at_first, later):
     assert is_retried(kind("x"), is_established=False) is at_first
     assert is_retried(kind("x"), is_established=True) is later
 

@@ -40,7 +40,7 @@ def test_a_new_session_compares_the_log(index, state):
 
 
 @pytest.mark.slow
-async def test_everything_names_the_rollback_and_a_new_client_works(tmp_path):
+async def test_a_rolled_back_cluster_fails_old_clients_and_accepts_new_ones(tmp_path):
     peer, address = (f"127.0.0.1:{port}" for port in free_ports(2))
 
     def server(name):

@@ -194,7 +194,7 @@ def test_refused_commands_fail_as_not_applied_and_give_their_sequences_back() ->
     assert client.do(target).sequence == 3
 
 
-def test_what_was_sent_on_an_earlier_connection_is_never_called_refused() -> None:
+def test_a_command_sent_on_an_earlier_connection_is_never_reported_as_refused() -> None:
     """The first copy may be in the log: the sequence must not be used for anything else."""
     client, target = client_with_target()
     command = client.do(target)
@@ -229,7 +229,7 @@ def test_bug_g9_resuming_repeats_exactly_what_has_no_answer() -> None:
     assert client.do(target).sequence == 6
 
 
-def test_bug_g8_what_is_issued_while_suspended_follows_what_is_repeated() -> None:
+def test_bug_g8_commands_issued_during_an_outage_follow_the_resent_ones() -> None:
     client, target = client_with_target()
     client.do(target, "before")
     client.lose()
@@ -779,7 +779,7 @@ def closed(client: Driver) -> list[int]:
     return [operation[2][0][0] for frame in frames for operation in frame[4]]
 
 
-def test_what_could_not_be_closed_is_closed_with_the_next() -> None:
+def test_a_resource_that_could_not_be_closed_is_retried_with_the_next_close() -> None:
     """As the session owned something in it."""
     client = Driver().ready()
     release = client.core.traffic.release
@@ -986,7 +986,7 @@ def refused_with_others() -> Driver:
     return client
 
 
-def test_what_keeps_its_place_is_sent_first_after_a_pause() -> None:
+def test_refused_commands_that_keep_their_place_are_resent_after_a_pause() -> None:
     client = refused_with_others()
     ends_at = client.now + PAUSE_S
     client.wait(0.9 * PAUSE_S)
@@ -1024,7 +1024,7 @@ def test_events_need_no_keep_alive_where_commands_go_out() -> None:
     assert not client.frames(FrameType.KEEP_ALIVE)
 
 
-def test_what_is_answered_right_behind_resuming_is_not_sent_again() -> None:
+def test_a_command_answered_just_after_resuming_is_not_resent() -> None:
     client, target = client_with_target()
     client.do(target, "a")
     client.do(target, "b")

@@ -37,7 +37,7 @@ def test_a_refused_command_raises_storage_full_and_the_session_goes_on() -> None
     assert later.value == "there is room"
 
 
-def test_what_was_sent_behind_a_refused_frame_is_sent_again_in_its_place() -> None:
+def test_commands_after_a_refused_frame_are_resent_in_order() -> None:
     """A release behind a refused write must not be lost: the server did not even look at it."""
     client, target = client_with_target()
     refused = [client.issue(target, "set"), client.issue(target, "set")]
@@ -65,7 +65,7 @@ def test_each_frame_gets_its_own_refusal() -> None:
     assert sent(client) == []
 
 
-def test_what_is_sent_again_names_its_resource_anew() -> None:
+def test_a_resent_command_uses_the_resource_id_once_it_is_known() -> None:
     """By name at first; by id the second time, as the id has become known."""
     client = Driver().ready()
     target = client.target()
@@ -82,7 +82,7 @@ def test_what_is_sent_again_names_its_resource_anew() -> None:
     assert behind.value is True
 
 
-def test_what_is_to_be_sent_again_can_still_be_withdrawn_unsent() -> None:
+def test_a_command_that_awaits_resending_can_be_withdrawn() -> None:
     client, target = client_with_target()
     client.do(target, "set")
     behind = client.do(target, "set")

@@ -46,7 +46,7 @@ def test_callers_are_told_in_order_although_those_who_are_done_were_swept_out() 
     assert told == list(range(0, 1500, 2))
 
 
-def test_what_is_done_is_let_go_long_before_its_time_and_never_makes_up_more_than_half() -> None:
+def test_finished_calls_are_freed_before_their_timeouts() -> None:
     timeouts, kept = Timeouts(), weakref.WeakSet[Caller]()
     for number in range(5000):
         caller = Caller(1e9, [], is_done=number >= 1000)

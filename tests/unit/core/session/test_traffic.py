@@ -34,7 +34,7 @@ def sized(size_bytes: int) -> Command:
     return Command(target, "a", (b"x" * (size_bytes - 6 - len(target.head(fenced=False))),))
 
 
-def test_what_waits_and_is_too_large_for_the_first_server_ends_and_the_rest_goes() -> None:
+def test_only_oversized_queued_requests_fail_when_the_limits_arrive() -> None:
     traffic = Traffic(ClientConfig())
     fits, large = sized(ROOM_BYTES), sized(ROOM_BYTES + 1)
     query = Query(large.target, "get", (b"x" * FRAME_BYTES,), Consistency.LINEARIZABLE)

@@ -142,7 +142,7 @@ def world():
     return cluster()
 
 
-def test_what_was_acknowledged_before_is_in_it_while_traffic_goes_on() -> None:
+def test_a_backup_under_load_has_one_revision_with_all_acknowledged_writes() -> None:
     world = cluster(3)
     for at in range(60):
         world.put(f"k{at}", "." * 100)
@@ -178,7 +178,7 @@ def test_a_follower_can_be_asked_too() -> None:
     assert backup.table.point.index >= index
 
 
-def test_what_was_begun_stays_readable_while_compactions_go_on(world) -> None:
+def test_an_open_backup_stays_readable_during_compactions(world) -> None:
     for at in range(30):
         world.put(f"k{at}", "." * 100)
     member = world.leader
@@ -221,7 +221,7 @@ def test_a_read_under_way_when_its_backup_ends_finds_its_file(world) -> None:
     assert not pins(member)
 
 
-def test_so_many_at_once_and_no_more(world) -> None:
+def test_concurrent_backups_are_limited(world) -> None:
     world.put("a", 1)
     index = world.leader.replica.multiplexer.index
     operators = [Operator(world, world.leader) for _ in range(BACKUPS_MAX + 1)]
@@ -317,7 +317,7 @@ def test_one_whose_connection_goes_while_it_is_opened_is_closed(world) -> None:
         ([99, 0, 1], "of file 99"),
     ],
 )
-def test_what_cannot_be_read_is_refused(world, arguments: list[Any], said: str) -> None:
+def test_invalid_backup_reads_are_refused(world, arguments: list[Any], said: str) -> None:
     world.put("a", 1)
     operator = Operator(world, world.leader)
     assert operator.ask("snapshot_read", 0, 0, 10)[0] == "bad_command", "none is open"
@@ -352,7 +352,9 @@ def test_no_faster_than_the_rate() -> None:
     assert world.now - begun > least_s
 
 
-def test_what_waits_for_the_rate_is_not_taken_for_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_delayed_by_the_rate_limit_is_not_closed_as_idle(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(backups, "SILENCE_S", 3.0)
     world = Members(1, storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1 << 10)).with_session()
     for at in range(30):

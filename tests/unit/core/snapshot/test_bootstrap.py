@@ -100,6 +100,6 @@ def test_a_limit_that_0_1_0_kept_as_a_float_is_read() -> None:
         Bootstrap.decode(attrs.evolve(begun, limits=kept).encode())
 
 
-def test_what_is_documented_as_replicated_is_what_members_compare() -> None:
+def test_the_manual_marks_exactly_the_replicated_limits() -> None:
     documented = re.findall(r"\| `limits\.(\w+)` \| [^|]+ \| Replicated\.", settings_page())
     assert set(documented) == set(replicated_limits(LimitsConfig()))

@@ -186,7 +186,7 @@ def test_the_state_is_frozen_at_a_boundary_once_enough_was_applied(bench: Bench)
     assert bench.raft.index == frozen.index, "the members as of the index"
 
 
-def test_there_is_one_compaction_at_a_time(bench: Bench) -> None:
+def test_only_one_compaction_runs_at_a_time(bench: Bench) -> None:
     bench.freeze()
     bench.apply(5000)
     bench.storage.boundaries.append(bench.index)
@@ -230,7 +230,7 @@ def test_a_turn_serialises_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- because somebody wants it ---------------------------------------------------------------------
 
 
-def test_what_is_wanted_is_sealed_for(bench: Bench) -> None:
+def test_a_requested_compaction_seals_the_active_segment_once(bench: Bench) -> None:
     bench.apply(1)
     assert not bench.policy.request(bench.index)
     bench.turn()
@@ -286,7 +286,7 @@ def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_seg
     assert bench.storage.jobs[:1] == [Roll()]
 
 
-def test_what_is_wanted_is_not_tried_again_in_every_turn_while_the_disk_is_full(
+def test_a_requested_compaction_backs_off_while_the_disk_is_full(
     bench: Bench,
 ) -> None:
     """Reproduces a server that froze and compacted in each turn, for a backup that waited."""
@@ -368,7 +368,7 @@ def test_log_is_given_up_by_consensus_first() -> None:
     assert bench.storage.jobs == [Trim(bench.policy.index), Sweep()]
 
 
-def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
+def test_trimming_is_tried_once_a_second_while_there_is_log_to_trim() -> None:
     bench = compacted()
     assert bench.deadline(10.0) == 10.0, "at once"
     bench.turn(10.0)
@@ -396,7 +396,7 @@ def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
         (70, None, 9000, (100, 500, 70)),
     ],
 )
-def test_what_is_kept_for_whom(
+def test_log_retention_depends_on_followers_transfers_and_free_space(
     reachable: int | None,
     sending: int | None,
     low: int | None,
@@ -528,7 +528,7 @@ def test_a_disk_with_no_room_for_segments_is_spared_new_ones(bench: Bench) -> No
     assert bench.storage.jobs == []
 
 
-def test_what_the_disk_had_no_room_for_is_gone_on_with_at_the_same_index(bench: Bench) -> None:
+def test_a_compaction_short_of_space_continues_in_passes_at_the_same_index(bench: Bench) -> None:
     frozen = bench.freeze()
     bench.storage.is_unclean = True
     for count in (2, 3, 4):
@@ -550,7 +550,7 @@ def test_what_the_disk_had_no_room_for_is_gone_on_with_at_the_same_index(bench: 
     assert bench.storage.frozen[-1].index == frozen.index
 
 
-def test_what_has_died_meanwhile_is_frozen_before_more_is_rewritten(bench: Bench) -> None:
+def test_new_deletions_are_frozen_before_more_files_are_rewritten(bench: Bench) -> None:
     """Or entries would be copied that are dead by now."""
     bench.freeze()
     bench.turn(11.0, low_bytes=20_000)

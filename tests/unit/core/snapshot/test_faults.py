@@ -67,7 +67,7 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     set_chunk_bytes(monkeypatch)
 
 
-def test_what_was_received_damaged_is_sent_anew_once() -> None:
+def test_only_the_damaged_file_of_a_transfer_is_sent_again() -> None:
     """And the rest is not."""
     world = world_of()
     recorder = Recorder(world)
@@ -123,7 +123,7 @@ def test_a_leader_whose_file_is_too_short_stops() -> None:
         world.run(20)
 
 
-def test_what_is_wrong_and_whole_is_refused_after_a_second_try() -> None:
+def test_an_invalid_snapshot_with_correct_checksums_is_refused_with_backoff() -> None:
     """Every checksum fits, and it is no snapshot: it would be sent for ever."""
     world = world_of()
     recorder = Recorder(world)
@@ -283,7 +283,7 @@ def test_a_snapshot_that_is_not_taken_up_is_made_anew_once_it_can_be_smaller() -
     world.until(lambda: follower.events(SnapshotTaken), seconds=20)
 
 
-def test_so_it_is_after_a_compaction_that_has_spared_the_files_on_offer() -> None:
+def test_a_snapshot_shrinks_for_a_full_follower_even_after_a_backups_compaction() -> None:
     """Reproduces a backup that left the snapshot of a cleared map as large as it was."""
     storage = attrs.evolve(STORAGE, compaction_log_bytes=1 << 20, reserve_bytes=1 << 20)
     world = Members(disks=grown(), storage=storage)
@@ -377,7 +377,7 @@ def test_a_snapshot_is_given_up_where_one_step_does_not_fit(
 
 
 @pytest.mark.parametrize("free_bytes", [2000, 100_000, 1 << 30])
-def test_what_was_received_gives_way_to_the_log_on_a_low_disk(free_bytes: int) -> None:
+def test_a_partial_transfer_is_deleted_if_the_log_needs_its_space(free_bytes: int) -> None:
     """Reproduces a member that stopped at each start: another leader sent it the log instead."""
     world = Members(disks=disks_with_a_whole_log_at_2())
     world.storage[2] = WHOLE_LOG
@@ -403,7 +403,7 @@ def test_what_was_received_gives_way_to_the_log_on_a_low_disk(free_bytes: int) -
         world.settle()
 
 
-def test_what_is_about_to_be_installed_does_not_give_way() -> None:
+def test_a_snapshot_that_is_being_installed_is_not_deleted_for_space() -> None:
     world = world_of()
     hold_in(world, "stopping")
     receiver = world[3].replica.snapshots.receiver
@@ -584,7 +584,7 @@ def group_of(session: int, first: int, *operations: Any) -> Group:
 
 
 @pytest.mark.parametrize("lacking_bytes", [0, 1])
-def test_neither_a_backup_nor_a_transfer_takes_the_room_of_the_log(lacking_bytes: int) -> None:
+def test_backups_and_transfers_leave_the_logs_reserved_space_free(lacking_bytes: int) -> None:
     """Reproduces servers that stopped at the segment which they began for these."""
     world = Members(disks=grown())
     world.start(1, 3)

@@ -61,7 +61,7 @@ def test_each_message_comes_back(message: Any) -> None:
         (DAMAGED, {"term": 3}),
     ],
 )
-def test_what_is_no_message_is_refused(frame_type: int, fields: Any) -> None:
+def test_a_malformed_snapshot_frame_is_a_protocol_error(frame_type: int, fields: Any) -> None:
     with pytest.raises(RemoteProtocolError):
         decode_snapshot(frame_type, pack(fields))
 

@@ -97,7 +97,7 @@ def test_a_leader_that_leads_again_is_asked_again() -> None:
 
 
 @pytest.mark.parametrize("phase", ["receiving", "restoring", "stopping"])
-def test_what_comes_in_the_ordinary_way_makes_it_pointless(phase: str) -> None:
+def test_a_transfer_is_discarded_once_the_follower_catches_up_from_the_log(phase: str) -> None:
     """Another leader has all of the log: bugs E3. What was received is thrown away."""
     world = Members(disks=disks_with_a_whole_log_at_2())
     world.storage[2] = WHOLE_LOG
@@ -120,7 +120,7 @@ def test_what_comes_in_the_ordinary_way_makes_it_pointless(phase: str) -> None:
     world.settle()
 
 
-def test_what_is_restored_waits_for_a_leader() -> None:
+def test_a_restored_snapshot_waits_idly_for_a_leader() -> None:
     """And waits without turning round and round."""
     world = world_of()
     hold_in(world, "stopping")
@@ -162,7 +162,7 @@ def test_a_snapshot_that_has_arrived_is_kept_while_there_is_no_leader() -> None:
     assert len(follower.events(SnapshotTaken)) == 1
 
 
-def test_what_is_complete_stays_while_the_log_of_another_leader_goes_on_from_it() -> None:
+def test_a_received_snapshot_is_kept_if_the_new_leaders_log_continues_it() -> None:
     world = world_of()
     hold_in(world, "restoring")
     follower, first = world[3], world.leader
@@ -316,7 +316,7 @@ def test_a_slow_follower_under_load_catches_up(keep_max: int, has_space: bool, m
 
 
 @mock.patch.object(disk, "TRANSFER_LOG_RATIO", 0)
-def test_what_is_complete_gives_way_where_the_log_goes_on_from_it_no_more() -> None:
+def test_a_received_snapshot_is_replaced_if_the_log_no_longer_continues_it() -> None:
     world = world_of(storage=KEEPS_LITTLE)
     recorder = Recorder(world)
     hold_in(world, "restoring")

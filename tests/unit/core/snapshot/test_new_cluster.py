@@ -141,7 +141,7 @@ def test_a_new_cluster_has_everything_and_goes_on() -> None:
     new.settle()
 
 
-def test_its_state_is_the_old_one_with_all_sessions_ended() -> None:
+def test_a_restored_cluster_has_the_backups_state_without_its_sessions() -> None:
     """The same digest as the old state, moved up, to which the first entry is applied."""
     old = old_cluster()
     backup = compacted(old)
@@ -168,7 +168,7 @@ def test_its_state_is_the_old_one_with_all_sessions_ended() -> None:
     assert state.digest() == expected.digest()
 
 
-def test_it_compacts_restarts_and_is_saved_and_restored_again() -> None:
+def test_a_restored_cluster_can_compact_restart_and_be_restored_again() -> None:
     old = old_cluster()
     new = restored(compacted(old))
     new.start()

@@ -150,7 +150,7 @@ def test_an_archive_that_nobody_needs_once_it_is_open_is_closed() -> None:
     assert not leader.sent
 
 
-def test_where_the_log_goes_on_from_it_no_more_the_snapshot_of_now_is_offered() -> None:
+def test_a_newer_snapshot_is_offered_once_the_log_has_passed_the_old_one() -> None:
     leader = Leader(TWO)
     leader.turns(1.0)
     leader.raft.log.start_index = leader.index = 200
@@ -203,7 +203,7 @@ def test_no_more_is_read_for_one_follower_than_the_bound() -> None:
 
 
 @pytest.mark.parametrize("why", ["it needs no snapshot", "it is silent"])
-def test_what_was_read_for_one_that_is_given_up_is_not_sent(why: str) -> None:
+def test_chunks_of_an_abandoned_transfer_are_not_sent(why: str) -> None:
     leader = Leader(TWO)
     leader.turns(1.0)
     leader.ask(TWO, 0, 1.1)

@@ -122,7 +122,7 @@ def test_each_frame_may_be_lost() -> None:
         assert world[3].events(SnapshotTaken), lost
 
 
-def test_what_is_lost_is_asked_for_again_though_the_offer_is_repeated() -> None:
+def test_repeated_offers_do_not_postpone_the_retry_of_lost_chunk_requests() -> None:
     """The offer came every half second, and each time put off by a second the moment at which what
     was lost is asked for again: it never came.
     """

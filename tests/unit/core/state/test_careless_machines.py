@@ -126,7 +126,9 @@ def test_a_slip_in_any_other_method_breaks_its_resource(
 
 
 @pytest.mark.parametrize("method", ["cut_subscriptions", "holds_grant"])
-def test_what_is_neither_true_nor_false_breaks_its_resource(world: World, method: str) -> None:
+def test_a_hook_result_without_a_truth_value_breaks_only_its_resource(
+    world: World, method: str
+) -> None:
     """It stopped every server: the answer was looked at outside of what catches errors."""
     world.client.do(world.careless, "slip_later", method, "neither true nor false", 0)
     METHODS[method](world)
@@ -227,7 +229,7 @@ def test_a_state_that_is_saved_in_the_middle_of_an_entry_changes_no_server_alone
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_who_is_asked_for_its_state_changes_nobody_elses() -> None:
+def test_a_snapshot_hook_cannot_set_a_deadline_on_another_resource() -> None:
     """Reproduces a lock that broke on all servers, as another machine had set it a deadline."""
     log, client, resource = keeping()
     lock = client.open("lock")
@@ -239,7 +241,7 @@ def test_who_is_asked_for_its_state_changes_nobody_elses() -> None:
     log.restart()
 
 
-def test_what_changes_while_a_fence_is_checked_is_saved() -> None:
+def test_state_that_a_fence_check_changes_is_saved() -> None:
     log, client, resource = keeping()
     client.do(resource, "add", 1)
     log.restart()

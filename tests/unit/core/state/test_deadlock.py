@@ -173,7 +173,7 @@ def test_the_refusal_says_who_waits_for_whom() -> None:
     ]
 
 
-def test_who_has_gone_on_is_in_nobodys_way() -> None:
+def test_a_finished_wait_causes_no_deadlock() -> None:
     world = World(2)
     one, two = world.tasks
     world.take(one, ["a"], lambda _: [])
@@ -195,7 +195,7 @@ def test_a_session_that_ends_is_in_nobodys_way() -> None:
     assert world.take(two, ["a"], lambda _: []) is None
 
 
-def test_whatever_a_client_claims_to_wait_for() -> None:
+def test_invalid_wait_reports_leave_no_state_behind() -> None:
     world = World(2)
     client, a = world.clients[0], world.ids["a"]
     nothing: list[Any] = [[a, 1], [a, 1], [99, 2], [0, 1], [-1, -1]]
@@ -211,7 +211,7 @@ def test_whatever_a_client_claims_to_wait_for() -> None:
     assert world.log.replay().digest() == world.log.mux.digest()
 
 
-def test_what_one_holds_of_a_semaphore_may_be_in_ones_own_way() -> None:
+def test_waiting_for_permits_that_the_task_itself_holds_is_a_deadlock() -> None:
     world = World(1)
     (task,) = world.tasks
     world.take(task, ["some"], lambda _: [2])

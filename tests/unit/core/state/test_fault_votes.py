@@ -79,7 +79,7 @@ def test_a_fault_costs_nothing_once_all_have_said_what_they_found() -> None:
     assert not any(one.replica.compacting.is_held for one in world.up)
 
 
-def test_who_goes_over_to_a_newer_state_awaits_no_verdict_about_an_older_one() -> None:
+def test_installing_a_snapshot_ends_the_wait_for_verdicts_on_older_faults() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
     findings.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
@@ -186,7 +186,7 @@ def test_members_whose_machines_take_other_configurations_notice_it() -> None:
     assert broken(world) == [[], [], []]
 
 
-def test_what_no_constructor_took_stays_broken_when_all_are_mended() -> None:
+def test_a_resource_whose_constructor_failed_stays_broken_after_a_fix() -> None:
     world = Members(3, registry=Registry.of([Strict])).with_session()
     world.do([["new", "scratch", 1, {"start": 1}], "add", [1]])
     settle(world)
@@ -209,7 +209,7 @@ def test_a_leader_that_dies_with_its_finding_unsaid_does_no_harm() -> None:
     assert [node_id for node_id, _ in said(world)] == [1, 2, 3]
 
 
-def test_where_all_start_again_mended_before_anybody_said_so_nobody_is_broken() -> None:
+def test_a_fault_that_is_fixed_everywhere_before_any_report_breaks_nothing() -> None:
     world = cluster()
     world.do([BAD, "fault", ["raise"]])
     assert said(world) == []
@@ -378,7 +378,7 @@ def test_a_verdict_is_awaited_only_while_there_can_be_one() -> None:
     assert not findings.is_open
 
 
-def test_of_what_lies_in_the_snapshot_only_marks_await_a_verdict() -> None:
+def test_only_marked_faults_in_the_snapshot_await_a_verdict() -> None:
     for fault, is_open in ((FAULT, False), (FAULT.marked(), True)):
         findings = Findings(NodeId(1), 1.0, base=FAULT.index)
         findings.applied(failed(fault), {}, QUORUMS)
@@ -394,7 +394,7 @@ def test_a_low_disk_does_not_wait_for_a_verdict() -> None:
     assert findings.forbids_freeze(is_disk_low=True), "the next freeze would fail like the last"
 
 
-def test_what_is_remembered_is_bounded() -> None:
+def test_the_number_of_remembered_verdicts_is_bounded() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     faults = [Fault(index, 5, "", "") for index in range(KEYS_MAX + 5)]
     findings.applied(Applied(found=[Found(1, faults, [])]), {}, QUORUMS)
@@ -404,7 +404,7 @@ def test_what_is_remembered_is_bounded() -> None:
     assert len(findings.reports.cases) == KEYS_MAX
 
 
-def test_what_the_log_has_by_now_is_not_told_again() -> None:
+def test_a_fault_report_that_is_in_the_log_is_not_repeated() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
     assert findings.next_report(now=0.0) is not None
@@ -429,7 +429,7 @@ def test_many_faults_at_once_are_told_at_once() -> None:
     assert decode_findings(group.payload).faults == faults[:FAULTS_MAX], "until the log has them"
 
 
-def test_what_there_is_to_say_goes_into_entries_of_a_bounded_size() -> None:
+def test_fault_reports_are_split_into_entries_of_bounded_size() -> None:
     count = FAULTS_MAX + 5
     findings = Findings(NodeId(1), 1.0, 0)
     faults = [Fault(index, 5, "'set'", "raised KeyError") for index in range(1, count + 1)]

@@ -52,7 +52,7 @@ class Refusing(Scratch):
 
 
 @pytest.mark.parametrize("most_fail", [True, False])
-def test_who_refuses_the_command_that_creates_a_resource_differs_from_who_fails_at_it(
+def test_refusing_a_creation_that_faults_on_other_members_counts_as_divergence(
     most_fail: bool,
 ) -> None:
     """Reproduces a broken resource on some members that others never had, and nobody knew."""
@@ -78,7 +78,7 @@ class Harmless(Scratch):
         pass
 
 
-def test_who_has_collected_what_is_broken_elsewhere_differs() -> None:
+def test_removing_a_resource_that_is_broken_elsewhere_counts_as_divergence() -> None:
     """One frame does both, so that no member has said before what it found."""
     world = cluster()
     odd = next(one for one in world.up if one is not world.leader).node_id
@@ -107,7 +107,9 @@ def test_a_broken_resource_that_is_deleted_at_once_is_no_difference() -> None:
 
 
 @pytest.mark.parametrize("where", ["failed here", "before the start", "told before", "nowhere"])
-def test_what_is_not_there_was_deleted_or_never_was(where: str) -> None:
+def test_a_fault_of_an_absent_resource_is_disputed_only_if_it_never_occurred_here(
+    where: str,
+) -> None:
     """Only where it failed here, too, there is nothing left that could differ."""
     base = FAULT.index if where == "before the start" else 0
     known = [(FAULT.index, FAULT.resource_id)] if where == "told before" else []

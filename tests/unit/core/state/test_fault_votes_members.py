@@ -85,7 +85,7 @@ def lead(world: Members, node_id: int) -> None:
     world.until(leads)
 
 
-def test_who_replaces_a_lost_member_speaks_in_its_place() -> None:
+def test_a_replacement_member_votes_on_an_open_fault() -> None:
     """Reproduces a verdict that was awaited for ever, and with it all compaction."""
     world = cluster(4)
     change(world, [1, 2, 3], [4])
@@ -179,7 +179,7 @@ def test_while_voters_change_a_majority_of_the_old_and_of_the_new_ones_is_needed
         assert reports.faults() == [FAULT]
 
 
-def test_who_awaits_a_verdict_says_again_what_it_found() -> None:
+def test_a_fault_report_is_repeated_until_there_is_a_verdict() -> None:
     """Who votes since then may have begun with a newer state, and not have heard of it."""
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
@@ -194,14 +194,14 @@ def test_who_awaits_a_verdict_says_again_what_it_found() -> None:
     assert findings.next_report(10 * REMIND) is None
 
 
-def test_who_has_nothing_left_that_could_differ_follows_the_verdict() -> None:
+def test_a_member_without_the_faulty_resource_accepts_any_verdict() -> None:
     """Reproduces a member that stopped, as it agreed with whoever spoke last."""
     findings = Findings(NodeId(1), 1.0, base=FAULT.index)
     for node_id, fault in ((2, FAULT), (1, FAULT), (3, SOUND)):
         findings.applied(Applied(found=[Found(node_id, [fault], [])]), {}, QUORUMS)
 
 
-def test_who_began_with_a_wrong_snapshot_hears_the_verdict_again() -> None:
+def test_a_member_that_starts_from_a_diverged_snapshot_learns_the_verdict() -> None:
     """A low disk does not wait for a verdict: what was said before may be gone from the log."""
     first, late = Findings(NodeId(1), 1.0, 0), Findings(NodeId(3), 1.0, base=20)
     first.applied(failed(FAULT), {}, QUORUMS)
@@ -294,7 +294,7 @@ def test_all_that_have_read_a_log_have_the_same_verdicts(seed: int) -> None:
         assert story.apply_from(index) == expected
 
 
-def test_what_was_found_is_said_again_to_the_next_leader_at_once() -> None:
+def test_a_pending_fault_report_is_sent_to_a_new_leader_at_once() -> None:
     """Reproduces a member that was alone by then, and took its own fault for a changed machine."""
     world = Members(3)
     world.start()

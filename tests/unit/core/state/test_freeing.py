@@ -29,7 +29,7 @@ from tests.support.tables import TABLES
 
 
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)
-def test_what_frees_is_marked_so_and_nothing_else(kind: type[Machine]) -> None:
+def test_exactly_the_commands_that_free_space_are_marked_as_freeing(kind: type[Machine]) -> None:
     found = {name for name, operation in kind.commands.items() if operation.frees}
     sometimes = {"subscribe", *["folkmoot_configure"] * ("history" in kind.folkmoot_settings)}
     assert found == TABLES[kind.type_name].frees | (kind.commands.keys() & sometimes)
@@ -40,7 +40,9 @@ def test_what_frees_is_marked_so_and_nothing_else(kind: type[Machine]) -> None:
     [kind for kind in BUILTIN_MACHINES if "subscribe" in kind.commands],
     ids=lambda kind: kind.type_name,
 )
-def test_who_reads_may_subscribe_but_not_to_one_thing_after_another(kind: type[Machine]) -> None:
+def test_a_full_disk_allows_watching_a_whole_resource_but_no_key_or_prefix(
+    kind: type[Machine],
+) -> None:
     """A listing of many pages begins so; a filter for each key could fill the reserve."""
     world = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
     resource = world.client().open("r", kind.type_name)
@@ -97,7 +99,7 @@ def log() -> Log:
     return Log(LimitsConfig(), Registry.of([Shelf, Boxes]))
 
 
-def test_it_is_the_method_that_is_called_that_frees_or_does_not() -> None:
+def test_an_overriding_command_does_not_inherit_the_freeing_mark() -> None:
     assert [bool(Shelf.commands[name].frees) for name in ("put", "drop")] == [False, True]
     assert not Boxes.commands["drop"].frees
 
@@ -131,7 +133,7 @@ def test_an_operation_is_looked_up_by_id_by_name_or_in_the_directory() -> None:
     assert is_freeing([shelf, "drop", ["x"], [9, 9]]), "with a fence, too"
 
 
-def test_what_is_for_a_resource_that_is_gone_goes_on_to_hear_so() -> None:
+def test_a_full_disk_admits_commands_for_a_deleted_resource() -> None:
     """Else a client would try to release a deleted lock for as long as the disk is low."""
     assert log().mux.directory.is_freeing([77, "put", ["x"]])
 
@@ -161,7 +163,7 @@ def test_a_marker_uses_its_sequence_changes_nothing_and_answers_storage_full(
     assert (again.values, again.errors) == (results.values, results.errors), "kept like any answer"
 
 
-def test_what_is_asked_by_name_makes_nothing() -> None:
+def test_a_freeing_command_creates_no_resource_on_a_full_disk() -> None:
     """Reproduces 54,000 new maps, made by deletes from them: the server had no memory left. But to
     refuse such deletes is wrong, too: the command that makes the resource may be on its way, as
     when somebody gives up waiting for a lock that is new.
@@ -184,7 +186,7 @@ def test_what_is_asked_by_name_makes_nothing() -> None:
     assert world.query(0, "find", "new") is None
 
 
-def test_of_a_command_and_its_marker_the_first_in_the_log_counts() -> None:
+def test_the_first_logged_of_a_command_and_its_refusal_decides_the_result() -> None:
     """A client sends again, through another server, what the log may have already."""
     world = log()
     short = Shortage(2, 900, 1000)
@@ -206,7 +208,7 @@ def test_of_a_command_and_its_marker_the_first_in_the_log_counts() -> None:
     assert both(marker_first=False) == [1, False]
 
 
-def test_to_open_one_thing_after_another_is_not_to_free_something() -> None:
+def test_a_full_disk_limits_the_resources_that_a_session_can_open() -> None:
     """Reproduces 54,000 watches of new maps, taken while the memory was low: the server ended, and
     at each start again.
     """

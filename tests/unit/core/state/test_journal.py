@@ -16,7 +16,7 @@ def note(of: Journal, name: str, index: int) -> None:
     of.note(name, (1000 * index, index, "granted", 7, "worker", index, 0, "", ""))
 
 
-def test_it_remembers_the_last_of_each_and_forgets_the_quietest(
+def test_the_journal_keeps_recent_events_and_evicts_the_idlest_resources(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(journal, "HAPPENINGS_MAX", 1000)
@@ -33,7 +33,7 @@ def test_it_remembers_the_last_of_each_and_forgets_the_quietest(
     assert kept.explain("busy")["since"] == 5_000_000, "it does not say that it knows all"
 
 
-def test_what_anybody_can_cause_pushes_out_no_loss() -> None:
+def test_routine_events_do_not_evict_a_loss() -> None:
     kept = Journal()
     for index, what in enumerate(["taken", *["left"] * 1000], 1):
         kept.note("a", (1000 * index, index, what, 7, "w", index, 0, "", ""))
@@ -41,7 +41,7 @@ def test_what_anybody_can_cause_pushes_out_no_loss() -> None:
 
 
 @pytest.mark.slow
-def test_why_a_grant_was_lost_is_remembered_when_the_routine_is_forgotten() -> None:
+def test_losses_are_kept_longer_than_routine_events_but_are_bounded() -> None:
     """Reproduces a lock that was broken, and a second later nobody knew why."""
     kept = Journal()
     for index in range(1, 3001):
@@ -98,7 +98,7 @@ def test_a_report_has_its_form() -> None:
             decode_loss_report(pack(wrong))
 
 
-def test_where_a_client_was_can_be_left_out() -> None:
+def test_explain_can_omit_client_addresses() -> None:
     kept = Journal()
     note(kept, "a", 1)
     kept.session_ended(EndedSession(7, b"", "worker", "10.0.0.7", 5000, 1000, 6000, "expired"))
@@ -119,7 +119,7 @@ def test_the_last_entry_before_an_outage_is_dated_before_it() -> None:
     assert [one[0] for one in kept.explain("a")["happenings"]] == [1_008_000, 2_008_000]
 
 
-def test_it_is_told_the_entry_at_which_a_session_ends() -> None:
+def test_the_journal_records_the_index_at_which_a_session_ends() -> None:
     world = small_cluster()
     state = world.leader.replica.multiplexer
     before = state.index
@@ -147,7 +147,9 @@ def test_a_close_is_a_loss_only_by_the_word_of_its_client() -> None:
         assert kept.explain(name)["happenings"] == [(20, 31, "left", 7, "worker", 0, 0, "", "")]
 
 
-def test_what_closed_sessions_have_left_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_journal_keeps_a_bounded_record_of_closed_sessions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(journal, "UNTOLD_MAX", 3)
     kept = Journal()
     closed(kept, 7, "a", "b")

@@ -171,7 +171,7 @@ def replay(log: Log) -> Iterator[tuple[Any, bytes]]:
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
-def test_who_is_told_of_faults_is_in_the_same_state_after_every_batch(seed: int) -> None:
+def test_a_replay_with_known_faults_has_the_same_state_after_every_batch(seed: int) -> None:
     story = Story(seed)
     story.tell(60)
     assert story.log.faults

@@ -37,7 +37,7 @@ def same_everywhere(log: Log) -> None:
     assert log.mux.digest() == digest
 
 
-def test_what_a_session_held_passes_on_batch_by_batch() -> None:
+def test_an_ended_sessions_grants_are_released_over_several_batches() -> None:
     log = Log(LimitsConfig())
     holder, waiter, resources = holder_and_waiter(log)
     holder.close()
@@ -88,7 +88,7 @@ def test_a_stream_of_small_sessions_does_not_keep_the_locks_of_a_large_one() -> 
     same_everywhere(log)
 
 
-def test_what_is_left_of_a_session_is_a_part_of_the_state_and_small() -> None:
+def test_an_ended_session_keeps_only_its_open_resources_in_the_state() -> None:
     log = Log(LimitsConfig())
     holder, waiter, resources = holder_and_waiter(log)
     waiter.do(resources[0], "tell", [holder.id], "never read", b"x" * 1000, False)
@@ -122,7 +122,7 @@ def test_deadlines_go_before_the_ends_of_sessions() -> None:
     assert log.mux.sessions.leaving
 
 
-def test_who_leaves_many_resources_leaves_room_for_others(
+def test_closing_many_resources_is_split_across_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX // 3 + 1)
@@ -142,7 +142,7 @@ class Moody(Scratch):
             raise KeyError(session)
 
 
-def test_what_was_told_before_a_known_fault_is_taken_back_everywhere(
+def test_events_before_a_known_fault_are_retracted_in_a_replay_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """One resource hears of two ends at one index, and fails at the second; another has failed in

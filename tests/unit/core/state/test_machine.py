@@ -120,7 +120,7 @@ def test_a_bound_holds_for_the_members_of_a_union_that_it_is_for() -> None:
             rule_of(annotation)
 
 
-def test_what_a_bound_or_a_condition_raises_refuses_the_command() -> None:
+def test_an_exception_in_a_bound_or_freeing_condition_refuses_the_command() -> None:
     """Reproduces a server that stopped: both are called before a command is in the log."""
 
     class Doubtful(Base):
@@ -220,7 +220,7 @@ def test_unrelated_members_are_not_taken_for_hooks() -> None:
     assert kind.actions == ("a", "b")
 
 
-def test_what_0_1_0_let_a_machine_do_does_not_break_it() -> None:
+def test_entries_of_0_1_0_are_exempt_from_later_checks_on_machines() -> None:
     class Old(Machine):
         type_name = "old"
         retention = Retention.ENTRIES

@@ -10,7 +10,9 @@ from folkmoot.core.state import deadlines
 from folkmoot.core.state.deadlines import Deadlines
 
 
-def test_they_are_due_in_order_while_they_grow_and_shrink(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deadlines_stay_ordered_as_the_table_grows_and_shrinks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(deadlines, "_BUCKET_MAX", 8)
     monkeypatch.setattr(deadlines, "_BUCKET_MIN", 3)
     rng, real, model = Random(0), Deadlines(), dict[str, int]()

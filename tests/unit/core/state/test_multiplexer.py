@@ -123,7 +123,7 @@ def test_a_deadline_that_falls_due_within_a_batch_fires_with_the_next_one() -> N
     assert log.mux.next_deadline() is None
 
 
-def test_very_many_deadlines_are_divided_among_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simultaneous_deadlines_are_split_across_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """200,000 keys that expired together were one entry of a second and more."""
     monkeypatch.setattr(entry_frame, "DUE_MAX", 6)
     log = Log(LimitsConfig())
@@ -245,7 +245,7 @@ def test_a_read_sees_the_last_applied_entry() -> None:
         [-1, "get", []],
     ],
 )
-def test_what_is_no_operation_is_refused_before_it_is_read(operation: Any) -> None:
+def test_a_malformed_operation_is_a_protocol_error(operation: Any) -> None:
     with pytest.raises(RemoteProtocolError):
         check_operation(operation)
 

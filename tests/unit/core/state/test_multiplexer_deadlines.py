@@ -88,7 +88,7 @@ def test_deadlines_agree_with_a_sorted_dict(steps: list[tuple[str, int, str, int
     assert copy.next() == deadlines.next()
 
 
-def test_what_is_set_twice_to_the_same_time_fires_once() -> None:
+def test_a_deadline_that_is_set_twice_fires_once() -> None:
     deadlines = Deadlines()
     deadlines.set(1, "a", 5)
     deadlines.clear(1, "a")
@@ -121,6 +121,6 @@ def test_a_time_out_of_range_is_brought_into_it(time: int, stored: int) -> None:
 
 
 @pytest.mark.parametrize(("key", "time"), [("a", 1.5), ("a", True), (b"a", 1), (None, 1)])
-def test_what_is_no_key_or_no_time_is_a_fault(key: str, time: int) -> None:
+def test_a_deadline_with_an_invalid_key_or_time_raises_type_error(key: str, time: int) -> None:
     with pytest.raises(TypeError):
         Deadlines().set(1, key, time)

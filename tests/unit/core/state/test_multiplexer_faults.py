@@ -163,7 +163,7 @@ class Flooding(Scratch):
         raise KeyError("a bug")
 
 
-def test_nobody_is_cut_or_told_anything_by_an_entry_that_failed() -> None:
+def test_a_failed_entry_sends_no_events_and_ends_no_subscription() -> None:
     log = Log(SMALL, Registry.of([Scratch, Flooding]))
     client, other = log.client(), log.client()
     sound, flooding = other.open("sound"), client.open("f", "flooding")
@@ -178,7 +178,7 @@ def test_nobody_is_cut_or_told_anything_by_an_entry_that_failed() -> None:
     agree(log)
 
 
-def test_what_a_failed_command_has_told_takes_no_room_of_those_behind_it(
+def test_a_failed_commands_events_do_not_use_up_the_work_budget(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Or a server that knows of the fault, where nothing is told, would take more of the batch."""
@@ -323,7 +323,7 @@ def test_idle_may_not_raise_either(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("by_name", [True, False])
 @pytest.mark.parametrize("kind", [ZeroDivisionError, ConfigError])
-def test_what_a_constructor_refuses_in_the_log_is_created_broken(
+def test_a_constructor_that_fails_on_a_logged_entry_creates_a_broken_resource(
     kind: type[Exception], by_name: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces a server that replayed the log with a mended machine, and had a resource more."""
@@ -361,7 +361,7 @@ def test_a_read_of_a_resource_that_cannot_be_says_why(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("kind", [MemoryError, OSError])
-def test_what_may_have_failed_on_this_server_alone_stops_it(
+def test_a_memory_or_os_error_in_a_machine_stops_the_server(
     kind: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def session_ended(self: Any, context: Any, session: int) -> None:
@@ -472,7 +472,7 @@ class Calmed(Teller):
     """Does not fail; nor is it called where it is known to have failed."""
 
 
-def test_what_was_discarded_of_a_resource_that_fails_counts_nowhere() -> None:
+def test_a_failed_resources_dropped_events_do_not_make_a_replay_diverge() -> None:
     """Reproduces a "resync" that a session got from live servers only: one resource overflows it,
     what others tell it is discarded and noted, the first one fails, and so does one of the others.
     """
@@ -508,7 +508,7 @@ def test_a_break_takes_the_place_of_the_resync_of_its_entry() -> None:
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_who_fails_and_has_told_nobody_looks_at_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fault_without_events_scans_no_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a thousand faults in one batch that took 39 seconds: each looked at all sessions
     that anybody had told something.
     """

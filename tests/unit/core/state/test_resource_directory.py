@@ -92,7 +92,7 @@ def test_a_type_or_version_that_this_server_does_not_know_stops_it() -> None:
     assert code(Log().client().do(0, "open", "x", "scratch", 0, {})) == "bad_command"
 
 
-def test_what_exists_is_found_for_a_client_that_knows_a_newer_version() -> None:
+def test_a_client_with_a_newer_machine_version_can_use_an_existing_resource() -> None:
     """As by servers that know it, too: in a rolling upgrade they must not differ."""
     client = Log().client()
     client.is_taken_elsewhere = True
@@ -221,7 +221,7 @@ def test_bug_i6_a_name_made_anew_is_another_resource_of_any_type() -> None:
     assert rows(log) == [["x", new, "other", 1, {}, 1]]
 
 
-def test_what_nobody_has_open_and_nobody_needs_is_collected_in_that_entry() -> None:
+def test_an_empty_resource_is_removed_when_its_last_session_leaves() -> None:
     log = Log()
     a, b = log.client(), log.client()
     x, full = a.open("x"), a.open("full")

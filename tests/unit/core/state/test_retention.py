@@ -55,7 +55,7 @@ def test_restored_and_applied_equals_applied(part: int) -> None:
 
 
 @pytest.mark.parametrize("part", range(scaled(1, 4)))
-def test_so_it_is_at_the_bounds(part: int) -> None:
+def test_restoring_equals_applying_with_lowered_bounds(part: int) -> None:
     for seed in range(part * SEEDS, (part + 1) * SEEDS):
         with low_bounds.lowered(seed, low_bounds.PORTIONS, low_bounds.LIMITS):
             History(seed).run(BATCHES)

@@ -118,5 +118,7 @@ def test_replicated_texts_are_unchanged(rewrite: bool) -> None:
         ("raise MachineFault('local', Fault.of(1, 2, 'call()', 'raised'))", ["call()", "raised"]),
     ],
 )
-def test_which_strings_are_pinned(source: str, expected: list[object]) -> None:
+def test_the_scan_finds_the_replicated_strings_in_source_code(
+    source: str, expected: list[object]
+) -> None:
     assert [*texts(ast.parse(source), LOCAL)] == [*map(ascii, expected)]

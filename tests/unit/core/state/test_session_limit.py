@@ -58,7 +58,7 @@ def test_sessions_that_nobody_uses_give_way(is_restarted: bool) -> None:
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_to_open_a_session_again_is_not_to_use_it() -> None:
+def test_a_repeated_open_does_not_mark_a_session_as_used() -> None:
     log = table()
     for again in range(2):
         for number in range(MOST):
@@ -79,7 +79,7 @@ def test_the_last_quarter_is_for_origins_that_have_few() -> None:
     assert come(log, "2.2.2.2") == "limit_exceeded"
 
 
-def test_who_has_many_sessions_ends_none_of_others() -> None:
+def test_an_address_with_many_sessions_cannot_evict_those_of_others() -> None:
     log = table()
     while come(log, "1.1.1.1") is None:
         pass
@@ -88,7 +88,7 @@ def test_who_has_many_sessions_ends_none_of_others() -> None:
     assert origins(log).count("2.2.2.2") == 1
 
 
-def test_who_has_many_sessions_gets_the_places_of_its_own_unused_ones() -> None:
+def test_an_address_with_many_sessions_replaces_its_own_unused_ones() -> None:
     log = table()
     for _ in range(2 * MOST):
         assert come(log, "1.1.1.1", works=False) is None
@@ -108,7 +108,7 @@ def test_the_refusal_names_the_origin_and_the_limit() -> None:
     assert text.endswith(f"for addresses with less than {MANY}")
 
 
-def test_what_is_noted_of_sessions_does_not_grow_with_those_that_are_gone() -> None:
+def test_ended_sessions_leave_no_growing_bookkeeping() -> None:
     sessions = SessionTable()
     for index in range(1, 5000):
         session = Session(index, b"%d" % index, 1000, "", 0, 0, origin=f"host {index}")

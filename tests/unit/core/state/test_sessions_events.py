@@ -156,7 +156,7 @@ def test_events_without_a_payload_are_bounded_by_bytes_too() -> None:
 
 
 @pytest.mark.parametrize("in_one_entry", [1, 50])
-def test_what_pending_events_weigh_is_about_what_they_take(in_one_entry: int) -> None:
+def test_the_size_of_pending_events_approximates_their_memory_use(in_one_entry: int) -> None:
     pending = PendingEvents()
     tracemalloc.start()
     try:
@@ -193,7 +193,7 @@ def test_one_entry_cannot_fill_memory_before_it_is_settled() -> None:
     assert session.events.count == MAX + 4, "what may not be dropped is not"
 
 
-def test_what_is_published_after_the_overflow_in_the_same_entry_is_dropped_too() -> None:
+def test_events_after_an_overflow_in_the_same_entry_are_dropped() -> None:
     watcher, writer, resource = watcher_and_writer()
     writer.do(resource, "tell", [watcher.id] * 100, "x", 0, False)
     assert watcher.kinds() == ["resync"]

@@ -55,7 +55,7 @@ def test_the_ledger_says_what_is_owned_and_what_is_gone() -> None:
     assert ledger(log) == Ledger() or not ledger(log).retained
 
 
-def test_what_is_superseded_after_a_freeze_is_in_the_next_ledger() -> None:
+def test_entries_superseded_after_a_freeze_are_in_the_next_ledger() -> None:
     log = new_log()
     client = log.client()
     shelf = client.open("s", "shelf")
@@ -228,7 +228,7 @@ def two_clients() -> tuple[Log, Client, Client, int]:
 
 
 @pytest.mark.parametrize("action", ACTIONS.values(), ids=list(ACTIONS))
-def test_what_an_entry_changes_is_frozen_next_time(action: Action) -> None:
+def test_the_changes_of_an_entry_are_in_the_next_freeze(action: Action) -> None:
     log, a, b, scratch = two_clients()
     log.snapshot.take(finish(log.mux.freeze()))
     assert finish(log.mux.freeze()).records.keys() == {(RecordKind.CORE, 0)}
@@ -238,7 +238,7 @@ def test_what_an_entry_changes_is_frozen_next_time(action: Action) -> None:
 
 
 @pytest.mark.parametrize("action", ACTIONS.values(), ids=list(ACTIONS))
-def test_bug_e2_what_an_entry_changes_is_frozen_as_it_was_before(action: Action) -> None:
+def test_bug_e2_a_freeze_excludes_changes_that_are_applied_while_it_runs(action: Action) -> None:
     log, a, b, scratch = two_clients()
     before = expected_records(log.mux)
     frozen = log.mux.freeze()
@@ -255,7 +255,7 @@ def changed(log: Log) -> dict[RecordKey, bytes | None]:
     return records
 
 
-def test_what_is_all_owed_to_entries_is_recorded_when_it_is_made_and_when_it_goes() -> None:
+def test_a_resource_kept_as_entries_is_recorded_only_at_creation_and_deletion() -> None:
     log = new_log()
     client = log.client()
     shelf, tally = client.open("s", "shelf"), client.open("t", "tally")
@@ -275,7 +275,7 @@ def test_what_is_all_owed_to_entries_is_recorded_when_it_is_made_and_when_it_goe
     assert changed(log) == {}
 
 
-def test_what_comes_and_goes_within_a_period_leaves_nothing() -> None:
+def test_state_created_and_removed_between_freezes_leaves_no_record() -> None:
     log = new_log()
     changed(log)
     for _ in range(3):
@@ -317,7 +317,7 @@ def test_a_freeze_serialises_nothing_and_a_step_about_what_it_may(
     assert log.mux.freezing is None
 
 
-def test_there_is_one_freeze_at_a_time_and_it_ends_complete() -> None:
+def test_a_freeze_must_finish_before_its_result_or_the_next_freeze() -> None:
     log = new_log()
     log.client()
     found = log.mux.freeze()
@@ -331,7 +331,7 @@ def test_there_is_one_freeze_at_a_time_and_it_ends_complete() -> None:
     log.mux.freeze()
 
 
-def test_what_goes_while_it_is_pending_was_there() -> None:
+def test_state_removed_during_a_freeze_is_still_in_that_freeze() -> None:
     log = new_log()
     client = log.client()
     client.open("s")
@@ -427,7 +427,9 @@ RESOURCE = [2, "s", "scratch", 1, {}, 1, pack([0, [], [], []]), []]
         ([(1, 0, CORE), (3, 5, pack([5, b"x"]))], "is malformed: ValueError"),
     ],
 )
-def test_what_is_no_snapshot_is_refused(records: list[tuple[int, int, bytes]], text: str) -> None:
+def test_malformed_snapshot_records_raise_storage_corrupt(
+    records: list[tuple[int, int, bytes]], text: str
+) -> None:
     class Source(SnapshotTwin):
         def records(self) -> Any:
             return iter(records)

@@ -59,7 +59,7 @@ def test_all_are_done() -> None:
     agree(log)
 
 
-def test_what_does_not_exist_is_made_only_if_all_are_done() -> None:
+def test_a_rejected_transaction_creates_no_resource() -> None:
     log, client, a, _ = start()
     new = ["new", "stock", 1, {}]
     code, *_ = codes(together(client, [new, "change", [1]], [a, "change", [-6]]))[1:]
@@ -72,7 +72,7 @@ def test_what_does_not_exist_is_made_only_if_all_are_done() -> None:
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_none_is_done_where_one_is_refused(order: int) -> None:
+def test_a_transaction_applies_nothing_if_one_operation_is_rejected(order: int) -> None:
     log, client, a, b = start()
     events = client.events()
     answers = together(client, *[[a, "change", [1]], [b, "change", [-6]]][::order])
@@ -85,7 +85,7 @@ def test_none_is_done_where_one_is_refused(order: int) -> None:
     agree(log)
 
 
-def test_none_is_done_where_one_has_nothing_to_do() -> None:
+def test_a_transaction_applies_nothing_if_one_operation_has_no_effect() -> None:
     log, client, a, b = start()
     answers = together(client, [a, "change", [1]], [b, "change", [0]])
     assert codes(answers) == [1, "not_done", "not_done"]
@@ -152,7 +152,7 @@ def test_a_machine_that_fails_when_it_is_done_costs_all_that_were(how: str) -> N
     agree(log)
 
 
-def test_what_may_have_failed_on_one_server_stops_it() -> None:
+def test_a_memory_error_in_a_transaction_stops_the_server() -> None:
     log, client, a, b = start()
     with pytest.raises(MachineFault, match="MemoryError") as caught:
         together(client, [a, "change", [1]], [b, "change", [1, "has no memory"]])
@@ -186,7 +186,7 @@ def test_a_command_that_is_tried_sees_what_it_sees_when_it_is_done() -> None:
         [7, "change", [1]],
     ],
 )
-def test_none_is_done_beside_what_cannot_be(operation: Any) -> None:
+def test_a_transaction_applies_nothing_if_one_operation_is_invalid(operation: Any) -> None:
     log, client, a, b = start()
     ids = {"A": a, "S": client.open("s")}
     if isinstance(operation[0], str):
@@ -239,7 +239,7 @@ def test_one_new_name_has_one_type() -> None:
     assert log.query(0, "count") == 0
 
 
-def test_who_stands_behind_a_transaction_that_is_refused_is_not_touched() -> None:
+def test_a_rejected_transaction_does_not_affect_other_commands_in_its_frame() -> None:
     """One frame may have the commands of several tasks."""
     log, client, a, b = start()
     client.low_water = client.sequence
@@ -270,7 +270,7 @@ def test_a_refusal_that_no_frame_can_carry_breaks_its_resource() -> None:
     agree(log)
 
 
-def test_what_is_known_to_fail_behind_what_is_new() -> None:
+def test_a_fault_after_a_creation_in_one_transaction_replays_identically() -> None:
     log, client, a, _ = start()
     new = ["new", "stock", 1, {}]
     operations: list[Any] = [[new, "change", [1]], [a, "note", ["x", 1]], [a, "note", ["y", -1]]]
@@ -296,7 +296,7 @@ def test_a_server_that_lacks_a_type_stops_rather_than_refuse() -> None:
         log.replay(Registry.of([Scratch]))
 
 
-def test_what_all_tell_watchers_is_bounded() -> None:
+def test_a_transactions_watch_events_are_limited() -> None:
     """Reproduces a transaction of 60 KB that took every server nine seconds."""
     log, name = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)), ["m", "map", 1, {}]
     for _ in range(50):
@@ -340,7 +340,7 @@ def test_the_events_of_commands_by_id_add_up(monkeypatch: pytest.MonkeyPatch) ->
         ("queue", ["take", True], ["put", [b""]]),
     ],
 )
-def test_those_who_wait_count_as_well_also_of_a_single_session(
+def test_waiters_count_towards_a_transactions_event_limit(
     monkeypatch: pytest.MonkeyPatch, kind: str, wait: list[Any], end: list[Any]
 ) -> None:
     """Reproduces transactions that took every server up to eleven seconds."""
@@ -354,7 +354,7 @@ def test_those_who_wait_count_as_well_also_of_a_single_session(
     assert together(client, *[[a, *end]] * times)[0] is None
 
 
-def test_those_who_wait_for_cursors_count_where_topics_are_named(
+def test_cursor_waiters_count_towards_a_transactions_event_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Commands by name take the long way."""

@@ -55,7 +55,7 @@ def test_events_are_cut_for_who_keeps_more_than_its_share() -> None:
     assert are_added_up(log)
 
 
-def test_who_leaves_leaves_nothing_behind() -> None:
+def test_a_closed_sessions_unacknowledged_bytes_are_freed() -> None:
     log, greedy, modest, resource = greedy_and_modest()
     modest.do(resource, "tell", [greedy.id, modest.id], "x", KIB, False)
     modest.event_index = log.mux.index
@@ -83,7 +83,7 @@ def test_a_batch_tells_so_much_and_the_commands_behind_come_again(
     assert len(readers[0].events()) == 6
 
 
-def test_who_keeps_most_gives_way_before_others_have_no_room() -> None:
+def test_the_session_with_the_most_unread_events_loses_them_first() -> None:
     """Reproduces abandoned sessions that kept all there was: who had read everything expired."""
     log = Log(LIMITS)
     hoarders = [log.client(str(number), 3_600_000) for number in range(4)]
@@ -102,7 +102,7 @@ def test_who_keeps_most_gives_way_before_others_have_no_room() -> None:
     assert are_added_up(log)
 
 
-def test_what_many_were_told_is_one_object_again_after_a_restart() -> None:
+def test_an_event_for_many_sessions_is_shared_again_after_a_restart() -> None:
     """Reproduces one message of 512 KB that took a gigabyte, as each session had its own copy."""
     log = Log(LimitsConfig())
     readers = [log.client() for _ in range(9)]
@@ -132,7 +132,7 @@ def test_a_message_to_very_many_cuts_no_more_of_them_than_it_must() -> None:
     assert are_added_up(log)
 
 
-def test_nobody_loses_his_session_because_others_keep_much() -> None:
+def test_no_session_ends_because_others_have_many_unread_events() -> None:
     """Reproduces a lock that passed on, as its holder was told more than its share of grants."""
     log, _, _, resource = greedy_and_modest()
     others = [log.client(str(number)) for number in range(30)]
@@ -146,7 +146,7 @@ def test_nobody_loses_his_session_because_others_keep_much() -> None:
     assert holder.kinds() == ["grant"] * 5
 
 
-def test_who_is_told_most_that_cannot_be_dropped_ends_before_it_is_too_much() -> None:
+def test_the_session_with_the_most_unread_grants_ends_but_keeps_its_lock() -> None:
     """But what it holds passes on only after its timeout."""
     log = Log(LIMITS)
     hoarders = [log.client(str(number), 60_000) for number in range(3)]

@@ -36,7 +36,7 @@ def ended_early(log: Log, resource: int) -> tuple[Client, Client]:
     return early, following
 
 
-def test_what_is_left_of_a_session_that_ended_early_is_small() -> None:
+def test_a_session_that_was_ended_early_keeps_no_results_or_events() -> None:
     """Reproduces sessions that had ended, and kept half a gigabyte for an hour."""
     log = Log(SMALL)
     early, _ = ended_early(log, log.client().open("lock"))
@@ -71,7 +71,9 @@ def test_a_cluster_made_from_a_backup_has_no_old_holders() -> None:
     same_everywhere(log)
 
 
-def test_who_reads_no_grants_ends_however_many_they_are(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unread_grants_of_many_sessions_stay_within_the_memory_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces five times `kept_bytes_max`: to cut those first in whom nothing can be cut was all
     that a second had time for.
     """
@@ -90,7 +92,7 @@ def test_who_reads_no_grants_ends_however_many_they_are(monkeypatch: pytest.Monk
     same_everywhere(log)
 
 
-def test_who_has_lost_an_event_hears_so_though_he_has_made_room_since() -> None:
+def test_a_dropped_event_yields_a_resync_even_if_space_was_freed_since() -> None:
     log = Log(LimitsConfig(session_events_max=16))
     reader, writer = log.client(), log.client()
     resource = reader.open("scratch")
@@ -113,7 +115,7 @@ class Loud(Scratch):
         return super().cut_subscriptions(context, session)
 
 
-def test_what_a_machine_says_of_a_cut_session_does_not_end_it() -> None:
+def test_events_published_while_a_subscription_is_cut_do_not_end_the_session() -> None:
     log = Log(LimitsConfig(session_event_bytes_max=8192), Registry.of([Loud]))
     lazy, writer = log.client(), log.client()
     resource = lazy.open("scratch")
@@ -143,7 +145,7 @@ def cut(monkeypatch: pytest.MonkeyPatch) -> tuple[Log, Client, Client, list[int]
 Cut = tuple[Log, Client, Client, list[int]]
 
 
-def test_what_is_told_later_is_a_part_of_the_state(cut: Cut) -> None:
+def test_deferred_resyncs_are_saved_and_delivered_once(cut: Cut) -> None:
     log, lazy, writer, resources = cut
     log.mux.freeze()
     frozen = log.mux.freezing
@@ -161,13 +163,13 @@ def test_what_is_told_later_is_a_part_of_the_state(cut: Cut) -> None:
     assert (resources[-1], "added") not in kinds[kinds.index((resources[-1], "resync")) :][2:]
 
 
-def test_who_ends_while_he_is_to_hear_of_losses_is_forgotten(cut: Cut) -> None:
+def test_closing_a_session_discards_its_deferred_resyncs(cut: Cut) -> None:
     log, lazy, *_ = cut
     lazy.close()
     assert not log.mux.sessions.cut
 
 
-def test_who_has_left_what_he_lost_events_of_is_not_cut_there(cut: Cut) -> None:
+def test_a_closed_resource_is_skipped_when_subscriptions_are_cut(cut: Cut) -> None:
     log, lazy, _, resources = cut
     told: list[Any] = []
 
@@ -200,7 +202,7 @@ def test_bytes_that_are_unread_leave_no_room_either() -> None:
     same_everywhere(log)
 
 
-def test_whatever_changes_with_no_event_is_in_the_next_record(cut: Cut) -> None:
+def test_progress_of_deferred_resyncs_survives_each_restart(cut: Cut) -> None:
     """Each restart has what has changed since the one before, and compares."""
     log, lazy, writer, resources = cut
     log.restart()
@@ -217,7 +219,7 @@ def test_whatever_changes_with_no_event_is_in_the_next_record(cut: Cut) -> None:
     assert not session_of(lazy).events.lost
 
 
-def test_who_gives_way_is_in_the_next_record() -> None:
+def test_events_dropped_during_a_freeze_are_still_in_that_freeze() -> None:
     log = Log(SMALL)
     lazy, writer = log.client("lazy", 60_000), log.client("writer", 60_000)
     resource = lazy.open("scratch")
@@ -232,7 +234,7 @@ def test_who_gives_way_is_in_the_next_record() -> None:
     log.restart()
 
 
-def test_who_keeps_less_than_his_share_stays() -> None:
+def test_a_session_within_its_share_of_unread_bytes_is_not_ended() -> None:
     """Reproduces holders of locks that were ended though none had much to read."""
     log = Log(SMALL)
     writer, *holders = (log.client(str(number), 60_000) for number in range(9))
@@ -246,7 +248,7 @@ def test_who_keeps_less_than_his_share_stays() -> None:
     same_everywhere(log)
 
 
-def test_who_leaves_does_not_wait_for_those_that_ended_early(
+def test_cleanup_of_a_closed_session_does_not_wait_for_those_ended_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (context, session_end):

@@ -75,7 +75,7 @@ def test_a_waiter_behind_dead_ones_has_the_lock_when_they_are_gone() -> None:
     assert log.query(lock, "describe")["waiting"] == 0
 
 
-def test_nobody_waits_in_an_election_that_only_dead_candidates_are_in(
+def test_a_candidate_is_elected_at_once_if_all_others_have_ended(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Reproduces a candidate that waited though nobody led, and a transfer to it that broke the

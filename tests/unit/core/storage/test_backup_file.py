@@ -78,7 +78,7 @@ def read(data: bytes) -> Backup:
     return backup
 
 
-def test_what_went_in_comes_out(saved: tuple[bytes, Archive, Contents]) -> None:
+def test_a_backup_file_reads_back_unchanged(saved: tuple[bytes, Archive, Contents]) -> None:
     data, archive, expected = saved
     backup = read(data)
     assert (backup.table, backup.id, backup.size_bytes) == (archive.table, archive.id, len(data))
@@ -90,7 +90,7 @@ def test_what_went_in_comes_out(saved: tuple[bytes, Archive, Contents]) -> None:
         assert b"".join(backup.read_file(number)) == archive.read(number, 0, one.entry.end)
 
 
-def test_what_was_written_is_read_back_before_it_has_a_name() -> None:
+def test_a_partial_backup_can_be_verified_before_it_is_renamed() -> None:
     archive, expected = archived()
     files = MemoryFiles()
     writer = BackupWriter(files, PARTIAL, archive.encoded)
@@ -136,7 +136,7 @@ def test_another_version_is_refused_by_its_number(saved: tuple[bytes, Archive, C
 
 
 @pytest.mark.parametrize("data", [b"", b"F", b"PK\x03\x04" + bytes(99), b"FMMANIFE" + bytes(99)])
-def test_what_is_no_backup_is_told_so(data: bytes) -> None:
+def test_a_file_that_is_not_a_backup_is_reported_as_such(data: bytes) -> None:
     with pytest.raises(StorageCorrupt, match="not a backup file"):
         read(data)
 

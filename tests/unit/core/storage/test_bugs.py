@@ -255,7 +255,7 @@ def test_bug_f6_a_full_disk_stops_before_anything_is_acknowledged() -> None:
     assert len(found) >= durable_index
 
 
-def test_what_recovery_found_in_memory_only_is_durable_before_it_counts() -> None:
+def test_recovery_syncs_unsynced_writes_before_it_counts_them_as_durable() -> None:
     """A killed process leaves unsynced writes to be seen; then the power goes."""
     files = MemoryFiles()
     log = Log(files)
@@ -274,7 +274,9 @@ def test_what_recovery_found_in_memory_only_is_durable_before_it_counts() -> Non
 
 
 @pytest.mark.parametrize("hard_state_too", [False, True])
-def test_bug_f2_what_a_failed_sync_left_in_memory_is_written_again(hard_state_too: bool) -> None:
+def test_bug_f2_recovery_rewrites_records_that_a_failed_sync_left_in_the_cache(
+    hard_state_too: bool,
+) -> None:
     """The server stops, as it must, and is started again; the kernel still shows what it lost."""
     files = MemoryFiles()
     log = Log(files)

@@ -174,7 +174,7 @@ def test_small_segments_are_given_up_though_they_have_few_bytes() -> None:
 
 @pytest.mark.parametrize("keep", [0, 1, 500, 3000, 1 << 30])
 @pytest.mark.parametrize("needed", [None, 0, 20, 60, 1 << 30])
-def test_bug_e7_as_much_log_stays_as_is_asked_for_and_no_more(
+def test_bug_e7_trimming_keeps_exactly_the_requested_amount_of_log(
     keep: int, needed: int | None
 ) -> None:
     """Against the plain definition: the last boundary that leaves enough."""
@@ -378,7 +378,7 @@ def test_bug_f5_trimmed_segments_go_oldest_first_after_manifest_dropped_them() -
     assert files.done == [("unlink", name) for name in names]
 
 
-def test_bug_f7_what_is_kept_of_items_files_is_rebuilt_and_equal() -> None:
+def test_bug_f7_metadata_of_items_files_is_rebuilt_identically_after_a_crash() -> None:
     config = attrs.evolve(SMALL, compaction_dead_share=0.95)
     compactor = begun(1, config=config, keys=60, kinds=("set", "set", "many", "remove"))
     for _ in range(4):

@@ -141,7 +141,7 @@ def test_no_step_grows_with_what_is_compacted(keys: int) -> None:
     assert large[1] <= 1.5 * small[1] + 500, f"bytes: {small[1]}, then {large[1]}"
 
 
-def test_what_did_not_live_cannot_die() -> None:
+def test_compaction_ignores_superseded_entries_that_were_not_live() -> None:
     """A machine that supersedes twice, or what it never retained, stopped each server at its next
     compaction.
     """

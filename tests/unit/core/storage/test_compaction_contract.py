@@ -84,7 +84,9 @@ def test_a_snapshot_goes_to_another_disk(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-def test_what_is_received_too_late_goes_unless_it_is_being_read(disk: Disk, is_read: bool) -> None:
+def test_an_outdated_incoming_snapshot_is_deleted_unless_it_is_being_read(
+    disk: Disk, is_read: bool
+) -> None:
     source = Source.made(3)
     compactor = begun(2, disk())
     compactor.write(200)

@@ -330,7 +330,7 @@ def test_the_end_at_every_operation_of_a_restart_within_an_install(end: str) -> 
 
 
 @small_steps()  # tests/search/planted calls it without fixtures
-def test_what_a_failed_sync_left_in_memory_is_written_again() -> None:
+def test_incoming_data_that_a_failed_sync_left_in_the_cache_is_rewritten() -> None:
     """A part that is seen after a failed sync is on no disk; a sync alone changes nothing."""
     seen = set()
     for nth in range(2, 12):

@@ -116,7 +116,7 @@ def test_with_enough_room_only_files_with_the_usual_dead_weight_are_rewritten() 
     assert plan(files) == {2, 3}
 
 
-def test_what_hardly_pays_is_left_even_on_a_low_disk() -> None:
+def test_files_with_little_dead_data_are_not_rewritten_even_on_a_low_disk() -> None:
     files = [File(int(FILE_BYTES * (1 - share))) for share in (0.0, LEAST_DEAD_SHARE / 2)]
     assert plan(files, CONFIG.reserve_bytes - 1) == set()
 
@@ -159,7 +159,7 @@ def test_a_plan_fits_where_the_one_item_that_lives_is_the_large_one() -> None:
     assert len(to_rewrite(files, CONFIG, allowance(free_bytes), merges=False)) == 10
 
 
-def test_where_no_file_is_sure_to_fit_the_emptiest_is_tried() -> None:
+def test_the_emptiest_file_is_tried_if_no_rewrite_is_sure_to_fit() -> None:
     """Reproduces a disk that stayed low though 19 of each 20 equal values were deleted."""
     files, ones = [ItemsFile(mock.Mock(end=1 << 20)) for _ in range(2)], array("Q", [1])
     for one, living in zip(files, (2, 1), strict=True):

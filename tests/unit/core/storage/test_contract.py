@@ -24,7 +24,7 @@ def test_a_new_log_is_empty_and_durable_in_full(disk: Disk) -> None:
     store.close()
 
 
-def test_what_was_synced_is_there_after_reopening(disk: Disk) -> None:
+def test_synced_writes_survive_reopening(disk: Disk) -> None:
     log = Log(disk())
     log.commit(batches(1, 5), term=1, vote=3)
     log.commit([batch(6, 2, count=4)], term=2)
@@ -258,7 +258,7 @@ def test_another_nodes_directory_is_refused_with_both_named(disk: Disk) -> None:
         open_log(disk(), identity=attrs.evolve(OWNER, node_id=NodeId(8)))
 
 
-def test_what_a_cluster_begins_with_holds_once_it_has_an_id(disk: Disk) -> None:
+def test_bootstrap_settings_can_change_only_until_the_cluster_has_an_id(disk: Disk) -> None:
     """So a mistake at the first start is mended by another start."""
     later = attrs.evolve(OWNER, directory_id=b"another-one-here", bootstrap=b"a later list")
     open_log(disk()).close()

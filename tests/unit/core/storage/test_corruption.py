@@ -230,7 +230,7 @@ def test_the_active_segment_cut_short_within_any_record_but_its_first() -> None:
             Log(files)
 
 
-def test_but_its_first_record_may_have_outgrown_it() -> None:
+def test_a_file_that_ends_inside_its_first_record_counts_as_a_torn_write() -> None:
     """An empty segment is enlarged for a large batch, and that is synced with the batch."""
     contents, offsets = closed_disk()
     log = Log(MemoryFiles(contents | {ACTIVE: contents[ACTIVE][: offsets[1] - 1]}))

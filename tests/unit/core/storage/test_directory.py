@@ -82,7 +82,7 @@ def test_nothing_is_written_into_a_directory_that_took_the_place_of_the_locked_o
     other.store.close()
 
 
-def test_where_directories_cannot_be_locked_the_first_process_notices_the_second(
+def test_a_second_process_is_detected_where_directories_cannot_be_locked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def flock(handle: int, operation: int) -> None:

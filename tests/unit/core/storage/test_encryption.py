@@ -249,7 +249,7 @@ def test_a_backup_flipped_or_cut_at_any_byte_is_refused(monkeypatch: pytest.Monk
                 read(damaged)
 
 
-def test_what_the_first_release_of_these_formats_wrote_is_still_read() -> None:
+def test_the_first_encrypted_formats_are_still_readable() -> None:
     """The golden file is never written anew: a change of format or key derivation loses data."""
     lines = map(str.split, GOLDEN.read_text().splitlines())
     disk = {name: zlib.decompress(bytes.fromhex(data)) for name, data in lines}

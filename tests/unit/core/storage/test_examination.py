@@ -188,7 +188,7 @@ def test_another_members_files_are_told() -> None:
     assert "an entry of term 1" in second.what, "and its term is another's, too"
 
 
-def test_what_a_running_server_replaces_meanwhile_is_no_finding() -> None:
+def test_files_that_a_running_server_removes_are_not_reported_as_damage() -> None:
     files = directory()
     steps = examine(files)
     next(steps)

@@ -12,7 +12,7 @@ from folkmoot.core.storage.metadata.known_faults import NAME, read_known_faults,
 FAULTS = [Fault(7, 3, "'set'", "raised MemoryError"), Fault(9, 0, "'open'", "raised KeyError")]
 
 
-def test_what_is_written_is_read_back() -> None:
+def test_known_faults_read_back_unchanged() -> None:
     files = MemoryFiles()
     assert read_known_faults(files) == []
     for faults in (FAULTS, FAULTS[:1], []):

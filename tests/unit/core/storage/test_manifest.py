@@ -39,7 +39,9 @@ def forged(version: int, rest: bytes, *, magic: bytes = b"FMMANIFE", more_bytes:
         (1, "12: .* bytes, expected"),
     ],
 )
-def test_its_size_must_be_what_its_counts_make(version: int, more_bytes: int, said: str) -> None:
+def test_a_manifest_whose_size_contradicts_its_counts_is_corrupt(
+    version: int, more_bytes: int, said: str
+) -> None:
     with pytest.raises(StorageCorrupt, match=f"MANIFEST at offset {said}"):
         decode_manifest(forged(version, bytes(HEAD_BYTES[version] - 16 + more_bytes)))
 
@@ -56,7 +58,7 @@ def test_magic_size_and_kinds_of_files_are_checked() -> None:
         decode_manifest(forged(3, one_file + struct.pack("<I44x", 99) + rest[128:]))
 
 
-def test_what_was_read_once_is_not_taken_back_by_a_power_cut() -> None:
+def test_a_loaded_manifest_survives_a_power_cut() -> None:
     """Its writer was killed between the rename and the sync of the directory."""
     files, newer = MemoryFiles(), attrs.evolve(EMPTY, epoch=1)
     manifest.replace_manifest(files, EMPTY)

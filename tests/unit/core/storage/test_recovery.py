@@ -219,7 +219,7 @@ def test_only_an_unused_directory_makes_way_for_another_identity() -> None:
     assert (store.identity, store.hard_state) == (NEWCOMER, HardState(1))
 
 
-def test_what_a_blank_directory_begins_with_is_replaced_durably() -> None:
+def test_bootstrap_settings_of_a_blank_directory_are_replaced_durably() -> None:
     files = MemoryFiles()
     open_log(files).close()
     open_log(files, identity=attrs.evolve(OWNER, bootstrap=b"another list"))
@@ -231,7 +231,7 @@ def test_what_a_blank_directory_begins_with_is_replaced_durably() -> None:
 
 
 @pytest.mark.parametrize("name", [manifest.NEW_NAME, segment_name(9), "prefix/0000000009.items"])
-def test_what_is_left_over_is_removed_for_good(name: str) -> None:
+def test_leftover_files_are_removed_durably(name: str) -> None:
     files = MemoryFiles({**joined().contents(), name: bytes(10)})
     (said,) = open_log(files).recovered.repaired
     assert said.startswith(f"{name} removed")
@@ -239,7 +239,7 @@ def test_what_is_left_over_is_removed_for_good(name: str) -> None:
     assert name not in files.contents()
 
 
-def test_what_an_install_had_moved_is_reported_as_taken_back() -> None:
+def test_files_of_an_interrupted_install_are_reported_as_moved_back() -> None:
     one = Transfer("lagging")
     receive(one.store.incoming, one.source, 700)
     one.files.fail("extend")

@@ -159,5 +159,5 @@ def test_script(path: Path, rewrite: bool) -> None:
     assert path.read_text() == text
 
 
-def test_there_are_scripts() -> None:
+def test_the_storage_scripts_are_found() -> None:
     assert len(SCRIPTS) >= 5

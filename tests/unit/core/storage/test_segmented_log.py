@@ -49,7 +49,7 @@ def test_a_batch_larger_than_a_segment_gets_its_room_first() -> None:
     assert len(log.all()) == 2
 
 
-def test_what_a_truncation_keeps_is_durable_also_if_it_came_in_the_same_group() -> None:
+def test_a_truncation_syncs_the_entries_before_it_in_the_same_group() -> None:
     files = MemoryFiles()
     store = open_log(files)
     store.write([Write(1, HardState(1), None, batches(1, 3)), Write(2, None, 2, [])])
@@ -70,7 +70,7 @@ def test_a_truncation_between_segments_removes_the_later_ones_for_good(index: in
     assert len(files.list(SUBDIR)) == 1 + bool(index)
 
 
-def test_what_a_restart_drops_is_not_synced() -> None:
+def test_restarting_the_log_does_not_sync_the_discarded_entries() -> None:
     counters = Counters()
     log = segmented(MemoryFiles(), counters)
     log.append(batches(1, 2), HardState(1))

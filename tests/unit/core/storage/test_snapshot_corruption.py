@@ -200,7 +200,7 @@ def lives(*alive: int, parts: object = ()) -> bytes:
     return pack([zlib.compress(bytes(alive)), parts])
 
 
-def test_what_is_made_well_is_read() -> None:
+def test_a_consistent_snapshot_yields_its_live_entries() -> None:
     made = Made(
         lives(1, 0, 1, parts=[[2, b"\0\1"]]), block_of(3, 4), block_of(9, parts={0: b"\1\1"})
     )
@@ -231,7 +231,7 @@ def test_what_is_made_well_is_read() -> None:
         (Made(lives(1), block_of(21)), "entry 21 is out of range"),
     ],
 )
-def test_what_does_not_add_up_is_refused(made: Made, why: str) -> None:
+def test_an_inconsistent_snapshot_raises_storage_corrupt(made: Made, why: str) -> None:
     with pytest.raises(StorageCorrupt, match=why):
         made.read()
 

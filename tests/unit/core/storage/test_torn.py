@@ -80,7 +80,7 @@ def test_any_block_of_an_unsynced_write_may_be_missing() -> None:
         assert log.store.recovered.torn_tail is not None
 
 
-def test_either_slot_of_the_hard_state_torn_at_every_byte() -> None:
+def test_the_hard_state_survives_a_torn_write_at_any_byte_of_either_slot() -> None:
     before, _ = before_and_after()
     old = before[hard_state.NAME]
     files = MemoryFiles(before)

@@ -94,7 +94,7 @@ def test_a_write_is_reported_when_durable(tmp_path: Path) -> None:
     server.store.close()
 
 
-def test_everything_that_waits_becomes_one_group(slow: Server) -> None:
+def test_writes_queued_during_a_sync_share_the_next_sync(slow: Server) -> None:
     files = block_in_first_sync(slow)
     for index in range(2, 8):
         slow.submit(index)

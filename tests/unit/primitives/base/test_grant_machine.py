@@ -224,7 +224,7 @@ TestSemaphore.settings = TestReadWriteLock.settings = settings(
 )
 
 
-def test_what_is_granted_at_once_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_grants_to_many_waiters_are_split_across_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """10,000 who wait to read are not one piece of work: the next entries go on."""
     monkeypatch.setattr(_held_machine, "GRANTED_MAX", 3)
     lock = Harness(ReadWriteLockMachine)
@@ -242,7 +242,7 @@ def test_what_is_granted_at_once_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
     assert [event.session for event in lock.take() if event.kind == "grant"] == [5, 6, 7, 8, 9]
 
 
-def test_those_who_hold_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_holders_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_grant_queue, "HOLDERS_MAX", 3)
     lock = Harness(ReadWriteLockMachine)
     for request in (1, 2, 3):
@@ -251,7 +251,7 @@ def test_those_who_hold_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         lock.command(2, "acquire", 1, None)
 
 
-def test_who_may_hold_for_a_limited_time_is_asked_to_go_once() -> None:
+def test_an_expired_ttl_revokes_a_grant_once_and_waits_for_its_release() -> None:
     """Nobody else has it before it is given back, however long that takes."""
     semaphore = Twins(SemaphoreMachine)
     token = semaphore.command(1, "acquire", 1, None, 1, 10)

@@ -47,7 +47,7 @@ async def test_one_candidate_leads_and_the_other_waits(sim, a, b):
 
 
 @simulated
-async def test_it_warns_if_it_is_never_started(sim, a, b):
+async def test_a_campaign_that_is_never_started_warns(sim, a, b):
     with pytest.warns(RuntimeWarning, match="never started"):
         a.election("e").campaign(on_elected=print)
 
@@ -94,7 +94,7 @@ LOSSES = {
 
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
 @simulated
-async def test_it_campaigns_again_after_a_loss(sim, a, b, lose):
+async def test_a_campaign_runs_again_after_losing_the_leadership(sim, a, b, lose):
     events = []
     async with recorded(a, events, "a") as campaign:
         first = await campaign.wait_elected()
@@ -146,7 +146,7 @@ async def test_a_lease_keeps_the_term_for_the_next_client(sim, a, b):
     assert events == ["a starts", "a stops", "a lost", "b starts", "b stops", "b lost"]
 
 
-async def test_is_leader_reads_the_clock_before_the_event_loop_runs(cluster):
+async def test_is_leader_is_false_after_the_deadline_even_if_the_loop_is_blocked(cluster):
     lease = await cluster.lease(60)
     async with cluster.election("e").campaign(lease=lease) as campaign:
         await campaign.wait_elected()
@@ -155,7 +155,7 @@ async def test_is_leader_reads_the_clock_before_the_event_loop_runs(cluster):
         cluster.client._now = now
 
 
-async def test_mistakes_are_reported_where_they_are_made(cluster):
+async def test_invalid_campaign_arguments_raise_usage_error_at_once(cluster):
     election = cluster.election("e", str)
     for wrong in ({"priority": "high"}, {"lease": "id"}, {"on_elected": lambda: None}):
         with pytest.raises(UsageError):

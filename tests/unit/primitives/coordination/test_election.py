@@ -158,7 +158,7 @@ async def test_bug_i3_a_transfer_waits_for_the_leaders_code_to_end() -> None:
             tasks.cancel_scope.cancel()
 
 
-async def test_evict_resign_and_promote() -> None:
+async def test_evict_resign_and_promote_change_the_leader_and_the_queue() -> None:
     async with rig() as cluster:
         a, b, c = [await cluster.client(name) for name in "abc"]
         terms: list[Term[str]] = []
@@ -228,7 +228,7 @@ async def test_run_campaigns_again_whatever_took_the_leadership() -> None:
         assert len(tokens) == 5
 
 
-async def test_run_goes_on_when_what_the_function_did_was_lost_with_the_session() -> None:
+async def test_run_campaigns_again_if_the_functions_call_fails_with_the_session() -> None:
     async with rig() as cluster:
         client = await cluster.client()
         reigns = 0
@@ -250,7 +250,7 @@ async def test_run_goes_on_when_what_the_function_did_was_lost_with_the_session(
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), SessionExpired("mine"), LeadershipLost("?")])
-async def test_run_ends_with_what_the_function_raises(error: Exception) -> None:
+async def test_run_propagates_the_functions_exception(error: Exception) -> None:
     async with rig() as cluster:
         client = await cluster.client()
 
@@ -262,7 +262,7 @@ async def test_run_ends_with_what_the_function_raises(error: Exception) -> None:
         assert info.value is error
 
 
-async def test_run_does_not_hide_an_error_behind_the_loss() -> None:
+async def test_run_reports_a_cleanup_error_as_the_cause_of_the_loss() -> None:
     async with rig() as cluster:
         client = await cluster.client()
 
@@ -296,7 +296,7 @@ async def test_run_ends_with_its_client_and_with_the_election() -> None:
         assert len(ended) == 1
 
 
-async def test_a_watch_tells_of_every_reign() -> None:
+async def test_a_watch_reports_every_election_proclamation_and_vacancy() -> None:
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         async with election(b).watch(initial=True) as changes:
@@ -316,7 +316,7 @@ async def test_a_watch_tells_of_every_reign() -> None:
         assert seen[3].cause == "resigned"
 
 
-async def test_a_watch_goes_on_in_a_new_session_with_the_present_leader() -> None:
+async def test_a_watch_resyncs_with_the_current_leader_in_a_new_session() -> None:
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         async with election(b).watch() as changes, election(a).lead(value="one") as term:
@@ -329,7 +329,7 @@ async def test_a_watch_goes_on_in_a_new_session_with_the_present_leader() -> Non
             assert change.snapshot.token == term.token
 
 
-async def test_who_resigns_from_another_task_leads_until_its_body_has_ended() -> None:
+async def test_resigning_from_another_task_waits_for_the_leaders_block_to_end() -> None:
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         cleaned_up = anyio.Event()
@@ -371,7 +371,7 @@ async def test_resign_spares_the_term_of_a_lease() -> None:
         assert ((await proxy.describe()).leader is not None, term.held) == (True, True)
 
 
-async def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
+async def test_a_term_without_a_block_is_over_when_resign_returns() -> None:
     async with folkmoot.open("memory://") as cluster:
         proxy = cluster.election("e")
         for _ in range(3):
@@ -384,7 +384,7 @@ async def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
             assert not term.held
 
 
-async def test_a_body_is_cancelled_when_resign_returns_though_the_event_is_late(
+async def test_resign_cancels_the_block_even_if_the_event_is_late(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(GrantQueue, "revoke", lambda *_: None)
@@ -397,7 +397,7 @@ async def test_a_body_is_cancelled_when_resign_returns_though_the_event_is_late(
         assert (lost.value.cause, lost.value.index > 0) == ("resigned", True)
 
 
-async def test_a_resignation_behind_a_release_cancels_nothing() -> None:
+async def test_a_resignation_after_a_release_cancels_nothing() -> None:
     async with folkmoot.open("memory://") as cluster:
         proxy = cluster.election("e")
         async with proxy.lead() as term, anyio.create_task_group() as tasks:

@@ -261,7 +261,7 @@ def test_bug_i1_a_deposed_leaders_token_is_fenced() -> None:
         election.command(1, "proclaim", paused, b"still me")
 
 
-def test_bug_i3_no_two_lead_over_any_transfer() -> None:
+def test_bug_i3_an_election_has_at_most_one_leader_during_transfers() -> None:
     """Double leader (CURATOR-696): while the leader has not resigned, its reign goes on."""
     election = Harness(ElectionMachine)
     _, first = election.command(1, "campaign", 1, b"", 0, None)
@@ -285,7 +285,7 @@ def test_a_promoted_candidate_that_leaves_leaves_the_order_as_it_was() -> None:
     assert [candidate[0] for candidate in view["candidates"]] == [4, 2]
 
 
-def test_a_candidate_is_found_without_asking_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_candidate_is_found_without_scanning_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     """A frame of a thousand `evict`s among 100,000 candidates held up every server for seconds."""
     election = Harness(ElectionMachine, thorough=False)
     numbers = [election.command(one, "campaign", 1, b"", 0, None)[0] for one in (1, 2, 3)]
@@ -317,7 +317,7 @@ def test_a_claim_leaves_the_queue_without_moving_all_the_others() -> None:
     assert grants.queued == 1499
 
 
-def test_a_candidate_resigns_without_a_look_at_the_sessions_others(
+def test_resigning_does_not_scan_the_sessions_other_candidates(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     election = Harness(ElectionMachine, thorough=False)
@@ -327,7 +327,7 @@ def test_a_candidate_resigns_without_a_look_at_the_sessions_others(
     assert election.command(2, "resign", numbers[2]) == 0
 
 
-def test_candidates_with_large_values_are_listed_as_far_as_an_answer_goes() -> None:
+def test_the_listing_of_candidates_is_limited_in_bytes() -> None:
     election = Harness(ElectionMachine, thorough=False)
     for request in range(1, 8):
         election.command(1, "campaign", request, bytes(LISTED_BYTES_MAX // 2), 0, None)

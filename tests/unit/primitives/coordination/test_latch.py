@@ -18,7 +18,7 @@ async def test_a_transaction_counts_several_times(cluster) -> None:
     await cluster.latch("l").wait(timeout=5)
 
 
-async def test_who_names_the_count_reads_the_rest_although_others_came_first(cluster) -> None:
+async def test_count_includes_count_downs_made_before_the_count_was_set(cluster) -> None:
     worker, coordinator = cluster.latch("l"), cluster.latch("l", count=3)
     await worker.count_down()
     assert [await worker.count(), await coordinator.count()] == [None, 2]

@@ -55,7 +55,7 @@ async def test_a_map_is_gone_once_nothing_in_it_is_owned(cluster: Any) -> None:
 
 
 @simulated
-async def test_who_is_inside_stays_though_the_barrier_is_not_held(cluster: Any) -> None:
+async def test_a_party_stays_inside_after_its_proxy_is_collected(cluster: Any) -> None:
     await cluster.double_barrier("b", parties=1).enter()
     gc.collect()
     await cluster.counter("x").add()
@@ -68,7 +68,7 @@ async def test_who_is_inside_stays_though_the_barrier_is_not_held(cluster: Any) 
 @pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["barrier", "double_barrier"])
 @pytest.mark.folkmoot(seeds=12)
-async def test_who_ran_out_of_time_was_not_counted(
+async def test_a_party_that_timed_out_is_not_counted(
     folkmoot_simulation: Simulation, kind: str
 ) -> None:
     """Its timeout crosses the entry in which the last party comes."""
@@ -192,7 +192,7 @@ async def test_services_whose_names_begin_alike_are_told_apart(cluster: Any) -> 
 
 
 @simulated
-async def test_who_ran_out_of_time_while_leaving_goes_on_waiting_for_the_others(
+async def test_leave_can_be_repeated_after_a_timeout_and_waits_for_the_others(
     cluster: Any,
 ) -> None:
     barrier, ended = cluster.double_barrier("b", parties=2), list[str]()
@@ -250,7 +250,7 @@ async def test_two_tasks_are_not_one_member(cluster: Any) -> None:
 
 
 @simulated
-async def test_who_leaves_again_when_all_have_left_is_done(cluster: Any) -> None:
+async def test_a_repeated_leave_returns_if_all_parties_have_left(cluster: Any) -> None:
     barrier = cluster.double_barrier("b", parties=2)
 
     async def stay() -> None:
@@ -446,7 +446,7 @@ async def test_a_member_is_listed_until_it_leaves_or_its_group_or_client_ends(cl
         assert not me.is_listed
 
 
-def test_who_lost_its_session_while_leaving_is_not_told_that_all_have_left() -> None:
+def test_leave_raises_if_the_session_is_lost() -> None:
     async def slow() -> None:
         async with folkmoot.open() as cluster, cluster.double_barrier("b", parties=2):
             await anyio.sleep(60)
@@ -516,7 +516,7 @@ def test_a_cursor_that_was_deleted_while_its_reader_had_no_session_stays_away(
 
 
 @simulated
-async def test_who_stands_by_at_a_cursor_ends_like_its_reader(cluster: Any) -> None:
+async def test_closing_the_cluster_ends_the_wait_for_a_cursor(cluster: Any) -> None:
     async def stand_by() -> None:
         with pytest.raises(folkmoot.ClosedError):
             await cluster.topic("t").cursor("c").__aenter__()

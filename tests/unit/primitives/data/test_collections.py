@@ -143,7 +143,9 @@ async def test_a_value_is_equal_to_what_get_has_returned(cluster: folkmoot.Clust
 
 
 @simulated
-async def test_what_differs_stays_unequal(cluster: folkmoot.Cluster) -> None:
+async def test_if_value_does_not_match_an_absent_or_different_value(
+    cluster: folkmoot.Cluster,
+) -> None:
     plain, typed = cluster.map("m"), cluster.map("m", New)
     assert await typed.replace("k", New("b"), if_value=New("a")) is None
     await plain.set("k", {"a": 1})
@@ -152,7 +154,9 @@ async def test_what_differs_stays_unequal(cluster: folkmoot.Cluster) -> None:
 
 
 @simulated
-async def test_of_many_who_compare_an_equal_value_one_sets_it(cluster: folkmoot.Cluster) -> None:
+async def test_only_one_concurrent_replace_of_an_equal_value_succeeds(
+    cluster: folkmoot.Cluster,
+) -> None:
     await cluster.value("v", Old).set(Old("a"))
     value, won = cluster.value("v", New), []
 

@@ -18,7 +18,7 @@ from tests.support.primitives.fake_resource import resource_of
 from tests.support.primitives.rig import Cluster, rig
 
 
-async def test_counting() -> None:
+async def test_add_set_and_compare_and_set_update_the_counter() -> None:
     async with rig(1) as it:
         n = it.counter()
         assert await n.get() == 0
@@ -33,7 +33,7 @@ async def test_counting() -> None:
         assert repr(n) == "<Counter 'n'>"
 
 
-async def test_many_clients_count_right_over_lost_connections() -> None:
+async def test_each_add_is_applied_once_across_reconnects() -> None:
     async with rig(3) as it:
 
         async def count(client: int) -> None:
@@ -48,7 +48,7 @@ async def test_many_clients_count_right_over_lost_connections() -> None:
         assert await it.counter().get() == 60
 
 
-async def test_bounds() -> None:
+async def test_a_value_outside_the_bounds_is_refused() -> None:
     async with rig(2) as it:
         seats = it.counter(0, (0, 2))
         assert [await seats.add(), await seats.add()] == [1, 2]
@@ -64,7 +64,7 @@ async def test_bounds() -> None:
             await seats.wait_for(at_least=3)
 
 
-async def test_a_counter_in_use_with_other_bounds_is_said_so() -> None:
+async def test_opening_a_counter_with_different_bounds_warns() -> None:
     async with rig(2) as it:
         await it.counter(0, (0, 2)).add()
         with pytest.warns(UserWarning, match="high is 2, not 3") as warned:
@@ -79,7 +79,7 @@ def test_wrong_bounds_are_refused_at_once() -> None:
         Counter.configuration((2, 1))
 
 
-async def test_only_int_is_counted() -> None:
+async def test_invalid_counter_arguments_raise_usage_error() -> None:
     n = Counter(resource_of(CounterMachine))
     for wrong in (1.0, True, "1", None):
         with pytest.raises(UsageError, match=r"n=.*: expected a 64-bit integer"):
@@ -90,7 +90,7 @@ async def test_only_int_is_counted() -> None:
         n.watch(buffer=0)
 
 
-async def test_waiting_until_the_value_is_there() -> None:
+async def test_wait_for_returns_the_first_value_in_its_range() -> None:
     async with rig(2) as it:
         n = it.counter()
         await n.add(3)
@@ -125,7 +125,7 @@ async def waiters(it: Cluster) -> int:
     return (await it.counter(1).describe()).waiting
 
 
-async def test_who_stops_waiting_is_withdrawn_from_the_log() -> None:
+async def test_a_timed_out_or_cancelled_wait_is_withdrawn() -> None:
     async with rig(2) as it:
         n = it.counter()
         with pytest.raises(OperationTimeout, match="<Counter 'n'>: timed out waiting for at_least"):
@@ -140,7 +140,7 @@ async def test_who_stops_waiting_is_withdrawn_from_the_log() -> None:
         assert n._resource.client.requests.all() == []
 
 
-async def test_waiting_goes_on_under_the_next_session() -> None:
+async def test_a_wait_continues_in_the_next_session() -> None:
     async with rig(2) as it:
         found: list[Reading] = []
 
@@ -161,7 +161,7 @@ async def test_waiting_goes_on_under_the_next_session() -> None:
         assert [one.value for one in found] == [5]
 
 
-async def test_the_end_of_the_counter_ends_the_waiting() -> None:
+async def test_deleting_the_counter_fails_its_waits() -> None:
     async with rig(2) as it, anyio.create_task_group() as tasks:
 
         async def wait() -> None:
@@ -189,7 +189,7 @@ async def test_a_closed_client_ends_the_waiting() -> None:
 
 
 @pytest.mark.parametrize("gap", [0, 1])
-async def test_an_answer_that_crosses_the_loss_of_the_session_is_asked_for_anew(gap: int) -> None:
+async def test_a_wait_is_repeated_if_the_session_is_lost_before_the_reply(gap: int) -> None:
     """gap 0: the session is lost before `wait_for` is sent; 1: before its answer comes."""
     resource = resource_of(CounterMachine)
     n = Counter(resource)
@@ -222,7 +222,7 @@ async def test_an_event_that_arrives_before_its_waiter_runs_is_not_lost() -> Non
     assert resource.issued == ["wait_for"]  # there is nothing to withdraw
 
 
-async def test_a_watch_tells_all_changes() -> None:
+async def test_a_watch_reports_every_change_of_the_value() -> None:
     async with rig(2) as it:
         mine, other = it.counter(0), it.counter(1)
         await mine.set(3)
@@ -241,6 +241,6 @@ async def test_a_watch_tells_all_changes() -> None:
             assert await anext(changes) == Resync(8, changes.revision)
 
 
-async def test_one_with_bounds_is_deleted_at_once_though_it_wants_to_stay(cluster) -> None:
+async def test_a_bounded_counter_can_be_deleted_at_once(cluster) -> None:
     await cluster.counter("seats", bounds=(0, 5)).add(1)
     assert await cluster.delete("seats", timeout=5)

@@ -177,7 +177,7 @@ def test_waiters_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert harness.command(1, "wait_for", 3, 0, None) == [0, 4]  # satisfied: it does not wait
 
 
-def test_ranges_with_two_bounds_are_bounded_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waits_with_two_bounds_have_a_separate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_range_waiters, "RANGES_MAX", 2)
     harness = Harness(CounterMachine)
     for request, most in (1, 7), (2, 7), (3, 8), (4, 7):
@@ -196,7 +196,7 @@ def test_ranges_with_two_bounds_are_bounded_apart(monkeypatch: pytest.MonkeyPatc
         harness.command(1, "wait_for", request, 5, most)
 
 
-def test_a_change_asks_only_those_whom_it_satisfies() -> None:
+def test_a_change_examines_only_the_waiters_that_it_satisfies() -> None:
     """65,536 requests cost 30 ms at each change before, on every server."""
     asked: list[int] = []
 
@@ -217,7 +217,7 @@ def test_a_change_asks_only_those_whom_it_satisfies() -> None:
     assert len(asked) < 300
 
 
-def test_the_end_of_a_session_asks_only_its_own_requests() -> None:
+def test_ending_a_session_examines_only_its_own_waits() -> None:
     class Requests(dict[tuple[int, int], _range_waiters.RangeWaiter]):
         def __iter__(self) -> NoReturn:
             raise AssertionError("asked all requests")

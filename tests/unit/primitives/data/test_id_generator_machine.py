@@ -34,7 +34,7 @@ def test_each_generator_skips_ahead_once_in_each_epoch() -> None:
     assert log.client().do(new_id, "add", 1)[0] == log.mux.index + 4, "no further than tokens"
 
 
-def test_who_may_take_ids_cannot_have_them_given_out_again() -> None:
+def test_only_an_administrator_can_move_an_id_generator_back() -> None:
     assert IdGeneratorMachine.folkmoot_actions["set"] == "admin"
     assert IdGeneratorMachine.folkmoot_actions["compare_and_set"] == "admin"
     with pytest.raises(BadCommand):

@@ -34,7 +34,7 @@ async def test_a_task_is_not_taken_for_one_that_has_ended() -> None:
                 tasks.cancel_scope.cancel()
 
 
-async def test_who_holds_and_does_not_wait_is_told_no_like_anybody() -> None:
+async def test_a_holders_second_attempt_without_waiting_fails_as_not_free() -> None:
     async with rig() as cluster:
         client = await cluster.client()
         mine, vote = lock(client), election(client)
@@ -49,7 +49,7 @@ async def test_who_holds_and_does_not_wait_is_told_no_like_anybody() -> None:
         assert (await mine.acquire_nowait()).held
 
 
-async def test_who_has_given_up_is_not_kept_until_his_timeout() -> None:
+async def test_a_cancelled_acquisition_is_not_kept_until_its_timeout() -> None:
     async with rig() as cluster:
         client = await cluster.client()
         mine = lock(client)
@@ -91,7 +91,7 @@ async def late(server: Any, network: Any) -> None:
 
 
 @in_virtual_time
-async def test_not_waiting_is_for_the_cluster_to_answer() -> None:
+async def test_acquire_nowait_raises_unavailable_without_a_cluster() -> None:
     """It said "not free" where nobody held, and nobody had been asked."""
     async with world() as (client, _, network):
         assert not client.session_id, "it has only begun to connect"
@@ -109,7 +109,7 @@ async def test_not_waiting_is_for_the_cluster_to_answer() -> None:
 
 
 @in_virtual_time
-async def test_not_waiting_outlasts_a_short_interruption() -> None:
+async def test_acquire_nowait_survives_a_short_outage() -> None:
     async with world() as (client, _, network):
         await client.wait_ready()
         network.cut("client", "server")

@@ -42,13 +42,15 @@ async def nested(holds: list[Hold]) -> list[type[BaseException] | None]:
 
 
 @pytest.mark.parametrize("count", [2, 3, 5])
-async def test_one_of_a_circle_is_refused_and_all_others_go_on(cluster, count: int) -> None:
+async def test_one_task_in_a_cycle_gets_deadlock_and_the_others_proceed(
+    cluster, count: int
+) -> None:
     found = await nested([cluster.lock(f"{one}").hold for one in range(count)])
     assert sorted(map(str, found)) == sorted([str(folkmoot.Deadlock), *["None"] * (count - 1)])
     assert cluster.client.guarding == {}
 
 
-async def test_what_else_can_be_held(cluster) -> None:
+async def test_deadlocks_include_semaphores_write_locks_and_sets_of_locks(cluster) -> None:
     room, pages = cluster.semaphore("room", permits=1), cluster.read_write_lock("pages")
     plain: Hold = cluster.lock("plain").hold
     for other in (room.hold, pages.write, lambda: cluster.locks("a", "b")):
@@ -56,7 +58,7 @@ async def test_what_else_can_be_held(cluster) -> None:
         assert found.count(folkmoot.Deadlock) == 1, other
 
 
-async def test_who_waits_for_one_of_several_locks_holds_the_others() -> None:
+async def test_a_partly_acquired_set_of_locks_can_be_part_of_a_deadlock() -> None:
     """It holds `a` already, and another one waits for that, with `b` in its hands."""
     found: list[str] = []
     async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
@@ -76,7 +78,7 @@ async def test_who_waits_for_one_of_several_locks_holds_the_others() -> None:
     assert found == ["both"]
 
 
-async def test_it_is_no_deadlock_where_somebody_else_may_give_it_back(cluster) -> None:
+async def test_a_grant_without_a_block_is_not_part_of_a_deadlock(cluster) -> None:
     """A grant that no body guards may have been handed to another task."""
     a, b = cluster.lock("a"), cluster.lock("b")
     mine = await a.acquire()
@@ -107,7 +109,7 @@ async def test_a_wait_that_ends_is_forgotten(cluster) -> None:
     assert rows == []
 
 
-def test_threads() -> None:
+def test_a_deadlock_between_threads_is_detected() -> None:
     found: list[str] = []
     with folkmoot.sync.open("memory://") as cluster, ThreadPoolExecutor(2) as pool:
         both = threading.Barrier(2)

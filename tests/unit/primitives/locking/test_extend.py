@@ -53,7 +53,7 @@ def test_grant_without_a_ttl_stays_unlimited():
 
 
 @pytest.mark.parametrize(("session", "elapsed_ms"), [(2, 0), (1, 60)], ids=["foreign", "expired"])
-def test_grant_must_be_held(session, elapsed_ms):
+def test_extending_a_foreign_or_expired_grant_raises_not_held(session, elapsed_ms):
     harness = MachineHarness(LockMachine)
     token = harness.command(1, "acquire", 1, None, 60)
     harness.advance(elapsed_ms)

@@ -65,7 +65,7 @@ async def test_a_hand_off_is_one_entry_and_the_queue_is_fair(rigged) -> None:
     assert tokens == sorted(set(tokens))
 
 
-async def test_a_peek_tells_who_is_next(rigged) -> None:
+async def test_peek_returns_the_next_waiter(rigged) -> None:
     first, second, third = [await rigged.client(name) for name in "abc"]
     async with anyio.create_task_group() as tasks, lock(first):
         assert await lock(third).peek() is None
@@ -97,7 +97,7 @@ async def test_many_tasks_of_one_client_exclude_each_other(rigged) -> None:
     assert await holder_and_waiters(lock(client)) == (None, [])
 
 
-async def test_a_hold_that_is_never_entered_says_so() -> None:
+async def test_a_hold_that_is_never_entered_warns() -> None:
     """The code beside it runs without the lock."""
     async with rig() as cluster:
         mine = lock(await cluster.client())
@@ -105,7 +105,7 @@ async def test_a_hold_that_is_never_entered_says_so() -> None:
             mine.hold(timeout=5)  # what was meant: async with mine.hold(timeout=5):
 
 
-async def test_the_same_task_may_not_take_it_twice(rigged) -> None:
+async def test_a_task_cannot_acquire_a_lock_that_it_holds(rigged) -> None:
     client = await rigged.client()
     mine = lock(client)
     async with mine:
@@ -120,7 +120,7 @@ async def test_the_same_task_may_not_take_it_twice(rigged) -> None:
         pass
 
 
-async def test_nowait_and_a_timeout_of_zero_leave_nothing_behind(rigged) -> None:
+async def test_nowait_and_a_timeout_of_zero_leave_no_waiter(rigged) -> None:
     a, b = await rigged.client("a"), await rigged.client("b")
     grant = await lock(a).acquire_nowait()
     with pytest.raises(WouldBlock):
@@ -158,7 +158,7 @@ async def test_a_timeout_is_decided_in_the_log() -> None:
 
 
 @pytest.mark.parametrize("timeout", [-1, float("nan")])
-async def test_a_timeout_that_is_none_is_refused(rigged, timeout: float) -> None:
+async def test_a_negative_or_nan_timeout_is_refused(rigged, timeout: float) -> None:
     with pytest.raises(UsageError, match="timeout"):
         await lock(await rigged.client()).acquire(timeout=timeout)
 
@@ -176,7 +176,7 @@ async def test_a_timeout_without_a_connection_names_the_address(rigged) -> None:
 # Operators
 
 
-async def test_a_broken_lock_cancels_the_body_and_grants_to_the_next(rigged) -> None:
+async def test_breaking_a_lock_cancels_the_block_and_frees_the_lock(rigged) -> None:
     a, b, c = [await rigged.client(name) for name in "abc"]
     causes: list[tuple[str, int]] = []
 
@@ -200,7 +200,7 @@ async def test_a_broken_lock_cancels_the_body_and_grants_to_the_next(rigged) -> 
     assert (await lock(b).acquire_nowait()).held
 
 
-async def test_a_break_that_crosses_the_release_is_told(rigged) -> None:
+async def test_a_break_that_races_with_the_release_raises_lock_lost(rigged) -> None:
     a, c = await rigged.client("a"), await rigged.client("c")
     with pytest.raises(LockLost) as info:
         async with lock(a) as held:
@@ -250,7 +250,7 @@ async def test_release_by_grant_is_idempotent_and_of_this_lock(rigged) -> None:
     assert "released" in repr(grant)
 
 
-async def test_a_grant_guards_a_body_and_an_early_release_ends_that(rigged) -> None:
+async def test_a_grant_guards_one_block_until_it_is_released(rigged) -> None:
     client = await rigged.client()
     async with await lock(client).acquire() as held:
         with pytest.raises(UsageError):
@@ -274,7 +274,7 @@ async def test_a_hold_is_entered_once_and_left_by_its_task() -> None:
             await mine.__aexit__(None, None, None)
 
 
-async def test_a_watch_tells_of_every_holder(rigged) -> None:
+async def test_a_watch_reports_every_grant_release_and_loss(rigged) -> None:
     a, b, c = [await rigged.client(name) for name in "abc"]
     async with lock(c).watch(initial=True) as changes:
         first = await anext(changes)
@@ -327,7 +327,7 @@ async def test_the_type_and_the_configuration_are_checked(rigged) -> None:
     assert Lock.configuration() == {}
 
 
-async def test_leaving_the_client_ends_bodies_and_waits() -> None:
+async def test_closing_the_client_ends_blocks_and_waits() -> None:
     async with rig() as cluster, anyio.create_task_group() as tasks:
         outcomes: list[type] = []
 

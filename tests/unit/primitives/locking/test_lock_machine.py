@@ -289,7 +289,7 @@ def test_bug_h8_a_dead_sessions_lock_is_free_in_the_very_entry() -> None:
 
 
 @pytest.mark.parametrize("crossing", ["waiting", "granted", "timed out", "broken", "never made"])
-def test_bug_i4_a_withdrawal_leaves_no_ghost_behind(crossing: str) -> None:
+def test_bug_i4_a_withdrawn_request_leaves_no_waiter_or_holder(crossing: str) -> None:
     """Acquire given up at the client but queued at the server (Hazelcast's FencedLock)."""
     lock = Harness(LockMachine)
     token = lock.command(1, "acquire", 1, None)

@@ -59,7 +59,7 @@ async def test_a_writer_goes_on_as_a_reader(rigged) -> None:
             await lock(b).acquire_write(timeout=0)
 
 
-async def test_who_would_wait_for_itself_is_told(rigged) -> None:
+async def test_a_reader_that_requests_the_write_lock_gets_usage_error(rigged) -> None:
     mine = lock(await rigged.client())
     async with mine.read():
         with pytest.raises(UsageError, match="would wait for itself"):
@@ -96,7 +96,7 @@ async def test_a_reader_that_stays_too_long_is_cancelled_and_a_writer_has_it_the
     assert order == ["reads", "has read", "writes"]
 
 
-async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for(rigged) -> None:
+async def test_a_read_lock_taken_without_waiting_also_forbids_the_write_lock(rigged) -> None:
     mine = lock(await rigged.client())
     first = await mine.acquire_read()
     async with mine.read(timeout=0):

@@ -34,7 +34,7 @@ def semaphore(client: Client, permits: int = 1, name: str = "s") -> Semaphore:
     return Semaphore(kept(client.resource(name, "semaphore", 1, config)))
 
 
-async def test_so_many_are_inside_as_there_are_permits(rigged) -> None:
+async def test_concurrent_holders_never_exceed_the_permits(rigged) -> None:
     clients = [await rigged.client(name) for name in "abc"]
     inside = most = 0
 
@@ -166,7 +166,7 @@ async def test_a_watch_tells_who_holds(rigged) -> None:
         assert freed == Freed((grant.token,), "released", freed.revision)
 
 
-async def test_what_is_wrong_is_refused(rigged) -> None:
+async def test_invalid_semaphore_calls_are_refused(rigged) -> None:
     mine = semaphore(await rigged.client())
     for permits in (0, 1.5):
         with pytest.raises(UsageError):
@@ -193,7 +193,7 @@ def test_a_size_that_was_set_is_kept_even_if_it_is_the_one_that_it_was_made_with
     assert not harness.machine.idle()
 
 
-def test_what_was_taken_over_is_given_back_in_the_same_order_after_a_restore() -> None:
+def test_inherited_permits_are_released_in_the_same_order_after_a_restore() -> None:
     both = Twins(SemaphoreMachine, {"permits": 4})
     for request, permits in enumerate((1, 2, 1), 1):
         both.command(1, SemaphoreMachine.acquire, request, None, permits)
@@ -205,7 +205,7 @@ def test_what_was_taken_over_is_given_back_in_the_same_order_after_a_restore() -
     assert both.take()
 
 
-def test_but_not_by_an_entry_of_version_1_and_its_snapshot_has_the_old_form() -> None:
+def test_a_version_1_resize_leaves_the_semaphore_idle_and_its_snapshot_as_is() -> None:
     harness = Harness(SemaphoreMachine)
     harness.version, new = 1, harness.machine.snapshot()
     harness.command(1, SemaphoreMachine.resize, 1)

@@ -21,7 +21,7 @@ def write_before_read(monkeypatch, is_due, write):
 
 
 @pytest.mark.parametrize("page_keys", [2, 100])
-async def test_entries_of_a_range(monkeypatch, page_keys):
+async def test_entries_returns_the_values_versions_and_ttls_of_a_range(monkeypatch, page_keys):
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", page_keys)
     async with rig(1) as it:
         m = it.map()

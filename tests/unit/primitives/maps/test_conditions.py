@@ -16,7 +16,7 @@ VALUE, REORDERED = {"a": 1, "b": 2}, {"b": 2, "a": 1}
 
 
 @pytest.mark.parametrize("kind", ["map", "sorted_map"])
-async def test_conditions_compare_values(cluster, kind):
+async def test_touch_and_delete_honour_if_value_and_if_version(cluster, kind):
     m = getattr(cluster, kind)("m")
     version = await m.set("k", VALUE)
     assert await m.touch("k", 60, if_value={"a": 1}) is None
@@ -52,7 +52,7 @@ async def test_a_value_has_the_same_options(cluster):
     assert await value.delete(if_value=REORDERED)
 
 
-async def test_transactions(cluster):
+async def test_conditional_and_bulk_writes_work_in_transactions(cluster):
     m, counts = cluster.map("m"), cluster.counter_map("c")
     await m.set_many({"a": VALUE, "b": VALUE, "c": 1})
     async with cluster.transaction() as t:
@@ -77,7 +77,7 @@ async def test_transactions(cluster):
         assert await m.keys() == ["a"]
 
 
-async def test_delete_many(cluster):
+async def test_delete_many_removes_and_counts_the_existing_keys(cluster):
     m = cluster.map("m")
     await m.set_many({f"{number:04}": number for number in range(1003)})
     await m.set("owned", 1, owned=True)

@@ -73,7 +73,7 @@ async def test_every_write_takes_expires_at(simulation, cluster):
 
 
 @simulated
-async def test_time_without_a_leader_counts(simulation, cluster):
+async def test_time_without_a_leader_counts_towards_expires_at(simulation, cluster):
     codes = cluster.map("m")
     await codes.set("due", 1, expires_at=now(simulation) + 20)
     await codes.set("later", 1, expires_at=now(simulation) + 60)
@@ -136,7 +136,7 @@ async def test_a_key_that_awaits_removal_is_absent(simulation, cluster):
 
 
 @simulated
-async def test_many_deadlines_of_both_clocks(simulation, cluster):
+async def test_many_keys_expire_by_both_ttl_and_wall_time(simulation, cluster):
     codes, at = cluster.map("m"), now(simulation)
     for name, expiry in enumerate([{"expires_at": at + 1}, {"ttl": 2}, {"expires_at": at + 3}]):
         await codes.set_many({f"{name}/{n}": 0 for n in range(900)}, **expiry)

@@ -40,7 +40,7 @@ class User:
     age: int = 0
 
 
-async def test_set_and_get_and_everything_about_one_key() -> None:
+async def test_single_key_operations_return_values_and_versions() -> None:
     async with rig(1) as it:
         users: Map[User] = it.map(type=User)
         first = await users.set("ann", User("Ann", 7))
@@ -74,7 +74,7 @@ async def test_set_and_get_and_everything_about_one_key() -> None:
         assert await users.delete("ann") is None
 
 
-async def test_many_keys() -> None:
+async def test_bulk_operations_and_listings_select_keys_in_order() -> None:
     async with rig(1) as it:
         ages: Map[int] = it.map(type=int)
         revision = await ages.set_many({"b": 2, "a": 1, "ab": 12, "c": 3})
@@ -94,7 +94,7 @@ async def test_many_keys() -> None:
         assert await ages.keys() == []
 
 
-async def test_times_to_live() -> None:
+async def test_a_key_expires_after_its_ttl_unless_it_is_touched() -> None:
     async with rig(1) as it:
         m = it.map()
         await m.set("a", 1, ttl=timedelta(seconds=2))
@@ -120,7 +120,7 @@ async def test_times_to_live() -> None:
         assert not await m.contains("a")
 
 
-async def test_modify_counts_right_under_contention_and_keeps_the_time_to_live() -> None:
+async def test_modify_loses_no_update_under_contention_and_keeps_the_ttl() -> None:
     async with rig(3) as it:
         await it.map().set("n", 0, ttl=1000)
 
@@ -157,7 +157,7 @@ async def test_tasks_of_one_client_take_turns_to_modify_a_key() -> None:
         assert it.server.multiplexer.index == index + 300
 
 
-async def test_who_waits_for_his_turn_to_modify_does_so_within_his_timeout() -> None:
+async def test_the_timeout_of_modify_covers_waiting_for_other_tasks() -> None:
     async with rig(1) as it:
         m = it.map()
 
@@ -191,14 +191,14 @@ async def test_modify_gives_up_on_a_key_that_others_keep_changing() -> None:
         assert await m.get("k") == 1
 
 
-async def test_what_the_function_of_modify_raises_comes_out_and_nothing_changes() -> None:
+async def test_modify_propagates_the_functions_exception_and_changes_nothing() -> None:
     async with rig(1) as it:
         with pytest.raises(ZeroDivisionError):
             await it.map().modify("k", lambda _: 1 // 0)
         assert not await it.map().contains("k")
 
 
-async def test_modify_stores_no_none_in_the_place_of_what_was_changed_in_place() -> None:
+async def test_modify_refuses_a_function_that_returns_none() -> None:
     """Reproduces a list that was lost to `lambda tags: tags.append("b")`."""
 
     def append(value: Any) -> None:
@@ -213,7 +213,7 @@ async def test_modify_stores_no_none_in_the_place_of_what_was_changed_in_place()
         assert await tags.items() == [("k", ["a"])]
 
 
-async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
+async def test_oversized_or_invalid_arguments_are_refused_before_sending() -> None:
     limits = LimitsConfig(key_bytes_max=10, value_bytes_max=100)
     async with rig(1, server_limits=limits) as it:
         m = it.map()
@@ -241,7 +241,7 @@ async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
         assert it.server.multiplexer.index == m.revision
 
 
-async def test_a_value_that_the_codec_does_not_know_is_said_to_be_so() -> None:
+async def test_an_undecodable_value_raises_decode_error_with_its_key() -> None:
     async with rig(1) as it:
         await it.map(codec="bytes").set("k", b"\xc1")
         with pytest.raises(DecodeError, match="map 'm', key 'k': 1 bytes cannot be decoded with"):
@@ -290,7 +290,7 @@ async def test_a_value_that_cannot_be_decoded_hides_none_of_the_others() -> None
             assert copy.deepcopy(bob) == bob
 
 
-async def test_a_listing_longer_than_a_page_and_one_that_must_end(
+async def test_a_listing_spans_pages_and_honours_its_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", 7)
@@ -336,7 +336,9 @@ async def test_a_listing_of_many_pages_ends_within_its_timeout(
     assert resource.client.requests.all() == []
 
 
-async def test_values_that_are_too_much_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bulk_reads_return_values_that_exceed_one_page(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(map_machine, "PAGE_BYTES_MAX", 10)
     async with rig(1) as it:
         m = it.map(codec="bytes")
@@ -368,7 +370,7 @@ async def test_a_write_is_refused_once_its_fence_has_ended() -> None:
         assert await m.get("k") == 1
 
 
-async def test_a_watch_tells_what_all_clients_do_in_the_order_of_the_log() -> None:
+async def test_a_watch_reports_the_changes_of_all_clients_in_log_order() -> None:
     async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         async with mine.watch() as changes:
@@ -417,7 +419,7 @@ async def test_one_event_on_the_wire_serves_a_hundred_watches_of_a_key() -> None
         assert (await it.map(1).describe()).watchers == 0
 
 
-async def test_a_watch_goes_on_with_a_resync_after_the_session_was_lost() -> None:
+async def test_a_watch_yields_a_resync_after_the_session_is_lost() -> None:
     async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         await mine.set("a", 1)
@@ -436,7 +438,7 @@ async def test_a_watch_goes_on_with_a_resync_after_the_session_was_lost() -> Non
             assert await anext(changes) == Changed("a", 4, 1, after)
 
 
-async def test_nothing_is_missed_or_repeated_over_lost_connections() -> None:
+async def test_a_watch_gets_each_event_once_across_reconnects() -> None:
     async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         async with mine.watch() as changes:
@@ -464,7 +466,7 @@ async def test_a_session_that_does_not_read_its_events_gets_a_resync() -> None:
         assert await anext(changes) == Changed("k", 4, None, after)
 
 
-async def test_the_end_of_the_map_ends_its_watches_and_its_proxies() -> None:
+async def test_deleting_the_map_ends_its_watches_and_proxies() -> None:
     async with rig(2) as it:
         mine = it.map(0)
         await mine.set("a", 1)
@@ -509,7 +511,7 @@ async def test_a_name_of_another_type_is_an_error_that_names_both() -> None:
         assert counter._resource.client.requests.all() == []
 
 
-async def test_describe_and_repr() -> None:
+async def test_describe_and_repr_show_the_map_and_its_watches() -> None:
     async with rig(2) as it:
         users = it.map(0, User)
         assert repr(users) == "<Map 'm' of msgpack of User>"

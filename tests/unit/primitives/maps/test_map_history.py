@@ -112,7 +112,9 @@ async def test_a_gap_is_a_resync(cluster, cause):
 
 @pytest.mark.parametrize("cause", ["buffer", "flood"])
 @pytest.mark.parametrize("is_configured_later", [False, True])
-async def test_an_overflow_inside_a_write(cluster, monkeypatch, cause, is_configured_later):
+async def test_an_overflow_inside_one_write_is_replayed_from_history(
+    cluster, monkeypatch, cause, is_configured_later
+):
     if cause == "flood":
         monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 1)
     m = cluster.map("m", history=0 if is_configured_later else 100)
@@ -231,7 +233,7 @@ def test_the_history_counts_as_stored_within_its_limit():
     assert harness.machine.stored_bytes == 0
 
 
-async def test_a_map_that_is_opened_again_with_settings(cluster):
+async def test_reopening_a_map_with_history_warns_unless_it_is_configured(cluster):
     m = cluster.map("m")
     with pytest.warns(UserWarning, match=r"open with no settings in this client.* configure\(\)"):
         cluster.map("m", history=10)
@@ -249,7 +251,7 @@ def test_history_for_an_existing_map_warns_its_caller(use):
     assert [one.filename for one in caught] == [__file__]
 
 
-async def test_mistakes(cluster):
+async def test_invalid_history_options_are_refused(cluster):
     for wrong in ({"history": -1}, {"history": True}, {"history": "9"}, {"history_bytes": 1 << 40}):
         with pytest.raises(folkmoot.ConfigError, match="history"):
             cluster.map("m", **wrong)

@@ -266,7 +266,7 @@ def test_a_large_set_many_does_not_stay_whole_for_one_key() -> None:
     assert args == [1000, 50, [[103, "0103", None, True]]]
 
 
-def test_of_an_entry_that_lives_for_its_expiry_only_the_key_and_the_ttl_are_kept() -> None:
+def test_an_entry_retained_for_its_expiry_keeps_only_the_key_and_ttl() -> None:
     for name in ("set", "create", "replace"):
         kept = MapMachine.trim(name, ["k", bytes(1000), 50], [1])
         assert kept == ("kept", [1, 50, [[0, "k", None, True]]])
@@ -297,7 +297,7 @@ def filled(count: int, size_bytes: int = 1) -> Harness:
     return harness
 
 
-def test_a_page_is_cut_at_a_number_of_keys_and_says_so() -> None:
+def test_a_page_is_limited_in_keys_and_reports_that_more_follow() -> None:
     harness = filled(PAGE_KEYS_MAX + 1)
     keys, _, more = harness.query(1, "page", "", "", None, 1 << 20, False)
     assert (len(keys), more) == (PAGE_KEYS_MAX, True)
@@ -305,7 +305,7 @@ def test_a_page_is_cut_at_a_number_of_keys_and_says_so() -> None:
     assert (keys, more) == ([f"{PAGE_KEYS_MAX:05}"], False)
 
 
-def test_a_page_is_cut_at_a_number_of_bytes_but_never_empty() -> None:
+def test_a_page_is_limited_in_bytes_but_never_empty() -> None:
     harness = filled(3, PAGE_BYTES_MAX // 2 - 10)
     keys, _, more = harness.query(1, "page", "", "", None, 100, True)
     assert (len(keys), more) == (2, True)
@@ -314,7 +314,7 @@ def test_a_page_is_cut_at_a_number_of_bytes_but_never_empty() -> None:
     assert (len(keys), len(values[0]), more) == (1, PAGE_BYTES_MAX * 2, True)
 
 
-def test_many_values_that_are_too_large_together_are_refused_and_one_never() -> None:
+def test_an_oversized_bulk_read_is_refused_unless_it_has_one_value() -> None:
     harness = filled(2, PAGE_BYTES_MAX * 2)
     assert len(harness.query(1, "get_many", ["00001"])[0]) == PAGE_BYTES_MAX * 2
     with pytest.raises(LimitExceeded, match="of these 2 keys have more than"):
@@ -383,7 +383,7 @@ def test_many_keys_are_not_set_at_once_where_that_is_too_many_events() -> None:
     assert len(harness.take()) == EVENTS_MAX
 
 
-def test_few_filters_of_a_session_fit_one_key() -> None:
+def test_a_sessions_filters_that_match_one_key_are_limited() -> None:
     """Each change of a key with thousands of nested prefixes walked over all of them."""
     harness = Harness(MapMachine, thorough=False)
     for length in range(LENGTHS_MAX):
@@ -399,7 +399,7 @@ def test_few_filters_of_a_session_fit_one_key() -> None:
     harness.restart()
 
 
-def test_to_describe_a_map_walks_over_no_filters() -> None:
+def test_describe_does_not_scan_the_watch_filters() -> None:
     """Reproduces 1,024 `describe`s of a map with 45,000 filters, which took a server 32 s."""
 
     class Owners(dict[Any, int]):

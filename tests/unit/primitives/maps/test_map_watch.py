@@ -187,7 +187,7 @@ async def follow(
     stop=None,
     limit=None,
 )
-def test_a_listing_is_that_of_one_revision(
+def test_a_listing_shows_a_single_revision(
     before: Any, gaps: Any, prefix: str, start: str, stop: str | None, limit: int | None
 ) -> None:
     async def check() -> None:

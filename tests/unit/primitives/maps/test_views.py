@@ -71,7 +71,7 @@ async def test_view_follows_a_prefix(cluster):
 
 
 @pytest.mark.anyio
-async def test_value_set_and_registry_views(cluster):
+async def test_views_follow_a_value_a_set_and_a_registry(cluster):
     value, users, registry = cluster.value("v"), cluster.set("s"), cluster.registry("r")
     one, many, api = await value.cached(), await users.cached(), await registry.cached("api")
     assert one.get("unset") == "unset"
@@ -149,7 +149,7 @@ async def test_deletion_ends_a_view(cluster):
     assert not await cluster.resources()
 
 
-def test_wait_for_unrelated_and_future_revisions():
+def test_a_view_can_wait_for_unrelated_and_future_revisions():
     async def main(sim):
         async with folkmoot.open() as cluster, cluster.map("m").cached(prefix="a") as view:
             revision = await cluster.map("m").set("b", 1)
@@ -187,7 +187,7 @@ def test_oversized_view_keeps_its_contents_and_recovers():
     simulate(main, seed=1)
 
 
-def test_large_write_and_clear():
+def test_a_view_follows_a_large_write_and_a_clear():
     async def main(sim):
         async with folkmoot.open() as cluster:
             table = cluster.map("m")

@@ -16,7 +16,7 @@ async def watched(m):
 @pytest.mark.parametrize(
     ("options", "expected"), [({}, None), ({"equals": {"b": 2, "a": 1}}, {"a": 1, "b": 2})]
 )
-async def test_a_brief_match_counts(options, expected):
+async def test_wait_for_sees_a_value_that_is_replaced_at_once(options, expected):
     async with rig(2) as it, anyio.create_task_group() as tasks:
         other = it.map(1)
 

@@ -17,7 +17,7 @@ def made(cursors: Cursors, name: str, acknowledged: int) -> Cursor:
     return cursor
 
 
-def test_without_cursors_nothing_is_the_lowest() -> None:
+def test_the_lowest_position_is_none_without_cursors() -> None:
     cursors = Cursors()
     assert cursors.lowest() is None
     made(cursors, "a", 0)
@@ -40,7 +40,7 @@ def test_a_name_that_is_used_again_is_another_cursor() -> None:
 
 
 @pytest.mark.parametrize("seed", range(scaled(5, 20)))
-def test_the_lowest_is_the_least_of_all(seed: int) -> None:
+def test_the_lowest_position_is_the_minimum_over_all_cursors(seed: int) -> None:
     random, cursors, model = Random(seed), Cursors(), dict[str, Cursor]()
     names = "abcdefgh"[: random.randrange(1, 9)]
     for _ in range(500):
@@ -59,7 +59,7 @@ def test_the_lowest_is_the_least_of_all(seed: int) -> None:
         assert len(cursors._heap) <= 2 * len(cursors) + 1
 
 
-def test_cursors_that_come_and_go_leave_nothing_behind() -> None:
+def test_deleted_cursors_do_not_accumulate_in_the_heap() -> None:
     """The slow one stays at the top, so the others' entries never come up to be dropped."""
     cursors = Cursors()
     made(cursors, "slow", 1)

@@ -26,7 +26,7 @@ def bury(harness: MachineHarness, items: int) -> None:
         harness.command(1, "nack", token, 0, True)
 
 
-def test_dead_items_take_no_room_until_they_are_tried_again() -> None:
+def test_dead_letters_count_towards_the_size_only_when_retried() -> None:
     harness = queue(2, size=2)
     with pytest.raises(LimitExceeded, match="its size"):
         harness.command(1, "put", b"")
@@ -38,14 +38,14 @@ def test_dead_items_take_no_room_until_they_are_tried_again() -> None:
     assert harness.command(1, "retry", 1)
 
 
-def test_the_item_that_has_been_dead_for_longest_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_dead_letter_is_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
     harness = queue(3)
     bury(harness, 3)
     assert [one[0] for one in harness.query(1, "dead", 0, 9)] == [2, 3]
 
 
-def test_who_waits_is_served_when_fewer_items_are_worked_on(
+def test_a_waiting_worker_gets_a_job_when_running_jobs_fall_below_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(queue_machine, "DELIVERED_MAX", 1)
@@ -94,7 +94,7 @@ def test_a_worker_that_pauses_ends_with_its_cluster(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.slow
-def test_work_goes_on_behind_outages_and_failures() -> None:
+def test_run_continues_after_outages_and_failed_jobs() -> None:
     """Reproduces workers that waited for a job in a short outage, and were all gone after it."""
     done: list[tuple[int, int]] = []
 
@@ -170,7 +170,7 @@ def test_many_deliveries_to_one_session_come_without_their_values() -> None:
     assert [one.payload[2][3] for one in harness.take()][-2:] == [b"x", None]
 
 
-def test_a_lowered_limit_does_not_bury_what_only_a_dead_worker_was_given() -> None:
+def test_a_delivery_to_a_dead_worker_uses_no_attempt_under_a_lowered_limit() -> None:
     harness = queue(0, attempts=5)
     for session in (1, 2):
         harness.command(session, "take", 1)

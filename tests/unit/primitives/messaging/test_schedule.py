@@ -45,7 +45,7 @@ def test_an_occurrence_is_not_passed_over_for_a_job_that_may_be_dead() -> None:
     assert harness.query(2, "describe")["fired_ms"] == 200
 
 
-def test_what_was_missed_is_caught_up_after_all_went_down_during_a_job() -> None:
+def test_catch_up_runs_the_occurrence_missed_in_an_outage_during_a_job() -> None:
     """Log time stands still in an outage, so the dead worker's session outlives it."""
     ran: list[float] = []
 
@@ -227,7 +227,7 @@ def test_a_first_occurrence_that_comes_while_the_cluster_is_out_of_reach_runs_la
 
 
 @pytest.mark.parametrize("kind", ["schedule", "rate limiter"])
-def test_who_sleeps_until_its_time_hears_that_the_cluster_is_closed(kind: str) -> None:
+def test_closing_the_cluster_wakes_a_sleeping_schedule_or_rate_limiter(kind: str) -> None:
     """Reproduces a thread that could not be joined until the next night."""
 
     async def wait(cluster: folkmoot.Cluster) -> None:

@@ -109,7 +109,9 @@ def starts_of(test, attempts):
         (2, "L", None, [0, 2, 2]),
     ],
 )
-def test_which_jobs_run_alone_and_for_how_long(attempts, history, ttl, starts, monkeypatch):
+def test_a_jobs_earlier_losses_decide_whether_it_runs_alone(
+    attempts, history, ttl, starts, monkeypatch
+):
     monkeypatch.setattr(separation, "PATIENCE_S", 1.5)
 
     async def test(cluster, queue, job):

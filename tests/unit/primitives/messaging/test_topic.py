@@ -68,7 +68,7 @@ async def test_since_gives_the_retained_first_and_misses_nothing_between(
         assert mine.revision > revisions[-1]
 
 
-async def test_bug_h5_a_gap_is_told_where_the_retention_has_passed() -> None:
+async def test_bug_h5_a_subscriber_gets_a_gap_for_messages_past_the_retention() -> None:
     async with rig() as cluster:
         client = await cluster.client()
         mine = topic(client, count=2)
@@ -96,7 +96,7 @@ async def test_a_slow_reader_loses_nothing_that_is_retained(rigged, buffer: int)
         assert await read(messages, 1) == ["live again"]
 
 
-async def test_a_slow_reader_is_told_what_the_retention_took(rigged) -> None:
+async def test_a_slow_subscriber_gets_a_gap_for_dropped_messages(rigged) -> None:
     client = await rigged.client()
     mine = topic(client, count=3)
     async with mine.subscribe(buffer=2) as messages:
@@ -106,7 +106,9 @@ async def test_a_slow_reader_is_told_what_the_retention_took(rigged) -> None:
 
 
 @pytest.mark.parametrize("loss", ["expired", "cut", "connection"])
-async def test_a_reader_goes_on_where_it_was(rigged, loss: str) -> None:
+async def test_a_subscriber_resumes_at_its_position_after_an_interruption(
+    rigged, loss: str
+) -> None:
     a, b = await rigged.client("a"), await rigged.client("b")
     async with topic(a).subscribe() as messages:
         await topic(b).publish("1")
@@ -179,7 +181,7 @@ async def test_a_read_that_is_cancelled_while_it_catches_up_loses_nothing(
         assert got == [str(number) for number in range(12)]
 
 
-async def test_the_end_of_topic_client_and_reader() -> None:
+async def test_a_subscription_ends_on_close_deletion_or_the_clients_end() -> None:
     async with rig() as cluster:
         a = await cluster.client("a")
         async with topic(a).subscribe() as messages, anyio.create_task_group() as tasks:
@@ -209,7 +211,7 @@ async def test_the_end_of_topic_client_and_reader() -> None:
             await anext(messages)
 
 
-async def test_a_message_of_another_type_comes_as_one_that_says_so(rigged) -> None:
+async def test_an_undecodable_message_is_delivered_as_undecodable(rigged) -> None:
     """It ended the reader; and a durable cursor met it again each time."""
     client = await rigged.client()
     mine = topic(client)
@@ -243,7 +245,7 @@ async def test_bug_i1_a_fenced_publish_is_refused_once_the_grant_has_ended() -> 
 # Cursors
 
 
-async def test_a_cursor_goes_on_from_what_was_acknowledged(rigged) -> None:
+async def test_a_cursor_redelivers_unacknowledged_messages(rigged) -> None:
     a, b = await rigged.client("a"), await rigged.client("b")
     for number in range(4):
         await topic(a).publish(str(number))
@@ -277,7 +279,7 @@ async def test_a_new_cursor_begins_now(rigged) -> None:
         assert await read(messages, 1) == ["after"]
 
 
-async def test_a_burst_is_acknowledged_to_its_end(rigged) -> None:
+async def test_a_burst_is_fully_acknowledged_with_few_entries(rigged) -> None:
     """Acknowledgements under way cover one another; none is left behind."""
     mine = topic(await rigged.client())
     async with mine.cursor("c") as messages:
@@ -293,7 +295,7 @@ async def test_a_burst_is_acknowledged_to_its_end(rigged) -> None:
         assert rigged.server.multiplexer.index - index < 10
 
 
-async def test_a_second_consumer_stands_by(rigged) -> None:
+async def test_a_second_consumer_waits_and_then_takes_over_the_cursor(rigged) -> None:
     a, b = await rigged.client("a"), await rigged.client("b")
     got: list[Any] = []
 
@@ -316,7 +318,7 @@ async def test_a_second_consumer_stands_by(rigged) -> None:
     assert got == ["1", "2"]
 
 
-async def test_a_cursor_whose_session_was_lost_is_claimed_anew_and_late_acks_are_refused(
+async def test_a_cursor_is_reclaimed_after_a_lost_session_and_refuses_late_acks(
     rigged,
 ) -> None:
     a, b = await rigged.client("a"), await rigged.client("b")
@@ -384,7 +386,7 @@ async def test_a_consumer_that_was_away_gets_all_that_was_published_meanwhile(ri
         assert (found.retained, found.floor) == (2, revisions[17])
 
 
-async def test_a_consumer_is_told_what_the_bytes_took_while_it_was_away(rigged) -> None:
+async def test_a_cursor_gets_a_gap_for_messages_that_the_byte_limit_dropped(rigged) -> None:
     mine = topic(await rigged.client(), count=2, bytes=8)
     async with mine.cursor("c", auto_ack=False) as messages:
         first = await mine.publish("0")

@@ -259,7 +259,7 @@ def test_cursors_hold_more_with_more_bytes_and_release_it_in_steps(monkeypatch):
     assert topic.query(1, "describe")["retained"] == 1
 
 
-def test_what_cursors_hold_is_bounded_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cursors_retain_a_limited_number_of_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(topic_machine, "HELD_MAX", 4)
     for count, retained in ((2, 4), (4, 4), (6, 6)):
         topic = Harness(TopicMachine, {"count": count, "bytes": 1000})
@@ -271,7 +271,7 @@ def test_what_cursors_hold_is_bounded_in_number(monkeypatch: pytest.MonkeyPatch)
         assert topic.query(1, "describe")["retained"] == count
 
 
-def test_a_forgotten_cursor_takes_what_the_bounds_allow_and_no_more() -> None:
+def test_an_abandoned_cursor_retains_at_most_the_byte_limit() -> None:
     topic = Harness(TopicMachine, {"bytes": 1_000_000}, thorough=False)
     topic.command(1, "consume", "forgotten", 1)
     for _ in range(2100):
@@ -295,7 +295,7 @@ def test_the_cursors_furthest_behind_are_listed(monkeypatch: pytest.MonkeyPatch)
     assert view["cursor_count"] == 4
 
 
-def test_very_many_messages_that_are_too_old_go_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_messages_are_removed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(topic_machine, "AGED_MAX", 4)
     harness = Harness(TopicMachine, {"age_ms": 20})
     for _ in range(10):
@@ -329,7 +329,7 @@ def test_cursors_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     topic.command(1, "consume", "c", 4)
 
 
-def test_resuming_makes_no_cursor_and_one_claim_of_a_session() -> None:
+def test_resume_creates_no_cursor_and_allows_one_claim_per_session() -> None:
     """It is taken while the disk is low, and must not fill it."""
     topic = Harness(TopicMachine)
     with pytest.raises(ConditionFailed, match="'a' does not exist"):
@@ -383,7 +383,7 @@ def test_nothing_is_kept_of_claims_that_have_ended() -> None:
         assert machine._claimed == {}
 
 
-def test_a_fence_and_the_end_of_a_session_do_not_go_through_all_cursors(
+def test_fence_checks_and_session_ends_do_not_scan_all_cursors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """With 10,000 cursors each took milliseconds, on every server."""

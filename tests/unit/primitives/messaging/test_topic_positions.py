@@ -59,7 +59,7 @@ def test_existing_cursor_ignores_a_position_ahead():
 
 @each_reader
 @pytest.mark.parametrize("since", ["old", 0, None])
-def test_removed_topic(reader, since):
+def test_an_idle_topic_is_removed_and_an_old_position_yields_a_gap(reader, since):
     async def test(cluster):
         async with folkmoot.open() as other:
             old = await other.topic("t", age=5, remove_idle=True).publish("read")
@@ -76,13 +76,13 @@ def test_removed_topic(reader, since):
 
 
 @pytest.mark.parametrize("settings", [{"remove_idle": True}, {"remove_idle": 60, "age": 1}])
-def test_unusable_remove_idle(settings):
+def test_invalid_remove_idle_settings_are_refused(settings):
     with pytest.raises(folkmoot.ConfigError, match="remove_idle="):
         folkmoot.Topic.configuration(**settings)
 
 
 @pytest.mark.slow
-def test_position_that_a_restore_discarded(tmp_path):
+def test_a_position_that_a_restore_discarded_yields_a_gap(tmp_path):
     old, new, backup = tmp_path / "old", tmp_path / "new", tmp_path / "backup"
 
     def snapshot(*args):

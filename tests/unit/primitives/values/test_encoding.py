@@ -246,7 +246,9 @@ def test_a_type_that_cannot_be_stored_is_refused_with_the_field(kind: Any, why: 
         (None, ""),
     ],
 )
-def test_what_is_no_such_class_is_refused_with_the_place(codec: str, data: Any, why: str) -> None:
+def test_a_decode_error_names_the_key_and_the_mismatched_field(
+    codec: str, data: Any, why: str
+) -> None:
     stored = values(codec=codec).encode("k", data)
     with pytest.raises(DecodeError, match=rf"map 'm', key 'k': .* {codec} of Outer: .*{why}"):
         values(Outer, codec).decode("k", stored)
@@ -313,7 +315,7 @@ def test_programs_of_two_versions_share_a_map() -> None:
         (None, "\ud800", "surrogates"),
     ],
 )
-def test_what_cannot_be_stored_is_refused_with_key_and_type(
+def test_an_unencodable_value_is_refused_with_its_key_and_type(
     kind: Any, value: Any, why: str
 ) -> None:
     place = f"^map 'm', key 'k': codec .* cannot encode this {type(value).__name__}: .*"
@@ -357,7 +359,9 @@ class FullName(Name):
         (Any, {1: 2}),
     ],
 )
-def test_what_would_not_come_back_is_refused(kind: Any, value: Any, codec: str) -> None:
+def test_a_value_that_would_not_read_back_equal_is_refused(
+    kind: Any, value: Any, codec: str
+) -> None:
     """Reproduces values that were stored, and then were others, or could not be read."""
     job = dataclasses.make_dataclass("Job", [("part", kind)])
     with pytest.raises(UsageError, match="part"):

@@ -12,7 +12,7 @@ from tests.support.polling import until
 
 
 @pytest.mark.parametrize("api", [folkmoot, folkmoot.sync])
-def test_everything_watchable_has_on_change(api):
+def test_every_watchable_primitive_has_on_change(api):
     watchable = [one for name in api.__all__ if hasattr(one := getattr(api, name), "watch")]
     assert len(watchable) > 15
     assert [one for one in watchable if not hasattr(one, "on_change")] == []

@@ -161,7 +161,7 @@ async def test_an_initial_state_that_was_not_read_in_time_is_replaced_by_a_newer
         assert await anext(changes) == Resync(2, changes.revision)
 
 
-async def test_what_came_before_the_end_is_read_before_it(world: World) -> None:
+async def test_events_before_a_deletion_are_delivered_before_the_error(world: World) -> None:
     async with world.counter.watch() as changes:
         index = world.do("add", 1)
         world.resource.tell(index + 1, "deleted")

@@ -35,7 +35,7 @@ def test_only_the_leader_counts_sessions_and_only_expired_ones() -> None:
     assert said(world, "sessions_lost") == [1, 0, 0]
 
 
-def test_what_is_replayed_is_not_counted_again() -> None:
+def test_replayed_entries_do_not_increase_the_counters() -> None:
     world = cluster(3)
     lose_a_session(world)
     for one in world.up:

@@ -61,14 +61,14 @@ def refuse(replica: Replica, why: Untaken, now: float) -> None:
     ],
     ids=["a link came up", "a link is down", "word of a member", "a machine failed", "refused"],
 )
-def test_what_is_rare_is_seen_to_at_once(happens: Callable[[Replica, float], Any]) -> None:
+def test_rare_events_trigger_maintenance_at_once(happens: Callable[[Replica, float], Any]) -> None:
     world = started()
     replica = quiet(world)
     happens(replica, world.now)
     assert replica.timer.poll_at <= world.now
 
 
-def test_what_was_read_back_for_a_follower_does_not_wait_for_a_heartbeat() -> None:
+def test_catching_up_from_storage_does_not_wait_for_heartbeats() -> None:
     """Reproduces a follower that caught up by one window a heartbeat where nothing else went on."""
     world = started()
     leader = world.elect()
@@ -85,7 +85,7 @@ def test_what_was_read_back_for_a_follower_does_not_wait_for_a_heartbeat() -> No
             assert leader.replica.due_at <= world.now
 
 
-def test_of_what_clients_send_only_the_rare_is_a_reason_to_look() -> None:
+def test_closing_a_session_triggers_maintenance_but_commands_do_not() -> None:
     world = started()
     client = Client(world, world.elect().node_id)
     replica = quiet(world)
@@ -98,7 +98,7 @@ def test_of_what_clients_send_only_the_rare_is_a_reason_to_look() -> None:
     assert replica.timer.poll_at <= world.now
 
 
-def test_what_other_members_forward_is_no_reason_to_look() -> None:
+def test_forwarded_commands_and_heartbeats_trigger_no_maintenance() -> None:
     """A leader did all of its upkeep for it, and no sign of life from there waited for others."""
     world = started()
     leader_id = world.elect().node_id
@@ -145,7 +145,7 @@ def take(world: Members, *groups: Group) -> float:
     return max(replica.due_at - world.now, 0.0)
 
 
-def test_what_is_due_before_the_next_heartbeat_is_not_overlooked() -> None:
+def test_deadlines_before_the_next_heartbeat_wake_the_server() -> None:
     """Sessions that expire, one right after another, and a key that does."""
     world = started(1)
     quiet(world)
@@ -160,7 +160,7 @@ def test_what_is_due_before_the_next_heartbeat_is_not_overlooked() -> None:
     assert take(world, Group(Kind.COMMANDS, 1, body)) <= 0.02
 
 
-def test_what_one_turn_does_not_apply_the_next_one_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unapplied_entries_make_the_next_turn_due_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(applier, "APPLY_ENTRIES_PER_TURN", 1)
     world = started(1)
     quiet(world)

@@ -195,7 +195,7 @@ def test_a_resource_that_one_member_lacks_is_noticed_and_no_other(count: int, sh
 
 
 @pytest.mark.parametrize("first", [0, 50])
-def test_what_lies_within_a_members_window_and_is_not_in_it_is_missing(first: int) -> None:
+def test_a_resource_absent_from_the_range_of_a_members_digests_is_missing(first: int) -> None:
     ids = [*range(10, 210, 2)]
     window = dict.fromkeys((ids[first:] + ids[:first])[:DIGESTS_MAX], UNREAD)
     missing = [one for one in (1, 11, 81, 111, 151, 301) if _covers(window, one)]
@@ -301,7 +301,7 @@ def test_all_built_in_machines_are_compared() -> None:
     )
 
 
-def test_what_is_broken_or_of_unknown_size_is_not_read() -> None:
+def test_broken_and_unsized_resources_are_not_hashed() -> None:
     world = cluster()
     world.do([named("u", "unsized"), "put", [1]], [named("c", "cell"), "put", ["break"]])
     rounds(world)
@@ -309,7 +309,7 @@ def test_what_is_broken_or_of_unknown_size_is_not_read() -> None:
     assert [digests[i] == UNREAD for i in sorted(digests)] == [False, True, True]
 
 
-def test_of_a_large_resource_only_the_size_is_read() -> None:
+def test_a_large_resource_is_compared_only_by_size() -> None:
     world = cluster()
     for node_id in world.members:
         cell(world, node_id).size_bytes = state_comparison.STATE_BYTES_MAX + 1 + (node_id == 2)

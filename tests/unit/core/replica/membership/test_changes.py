@@ -64,7 +64,7 @@ def test_a_reader_gets_everything_and_never_votes() -> None:
     world.until(lambda: votes(world, 1, 2))
 
 
-def test_bug_d8_who_comes_at_the_address_of_a_lost_disk_has_another_id() -> None:
+def test_bug_d8_a_server_that_replaces_a_lost_disk_gets_a_new_id() -> None:
     world = cluster()
     lost = 3 if world.leader_id != 3 else 2
     world[lost].kill()
@@ -102,7 +102,7 @@ def test_a_newcomer_that_does_not_come_closer_is_given_up_with_the_reason() -> N
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_who_is_removed_hears_of_it_and_stops(leads: bool) -> None:
+def test_a_removed_member_learns_of_its_removal_and_stops(leads: bool) -> None:
     world = cluster()
     leaving = world.leader if leads else world[3 if world.leader_id != 3 else 2]
     index = present(world).index
@@ -140,7 +140,7 @@ def test_no_change_leaves_a_majority_that_does_not_answer() -> None:
     world.until(lambda: votes(world, up, world.leader_id))
 
 
-def test_who_has_died_a_moment_ago_counts_for_no_majority() -> None:
+def test_a_member_that_just_died_does_not_count_towards_a_removals_quorum() -> None:
     """Reproduces a removal that could neither be committed nor undone."""
     world = cluster()
     dying, up = [n for n in (1, 2, 3) if n != world.leader_id]
@@ -178,7 +178,7 @@ def test_a_newcomer_that_dies_as_it_has_caught_up_takes_no_majority_away() -> No
     assert votes(world, 1)
 
 
-def test_what_cannot_be_is_refused_by_name() -> None:
+def test_invalid_membership_changes_are_refused_with_the_reason() -> None:
     world = cluster(1)
     found, now = changes(world), world.now
     with pytest.raises(BadCommand, match=r"no member 9: members are \[1\]"):
@@ -240,7 +240,7 @@ def test_clients_hear_where_a_member_has_moved_before_the_log_says_so() -> None:
     assert "there:1" in late.heard(FrameType.WELCOME)[0][-1]["members"]
 
 
-def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
+def test_a_member_cannot_announce_another_members_address() -> None:
     """Reproduces a copied unit file that cut two members off."""
     world = cluster()
     wrong, right = [n for n in (1, 2, 3) if n != world.leader_id]
@@ -449,7 +449,7 @@ def test_a_newcomer_without_room_for_the_snapshot_is_given_up() -> None:
     )
 
 
-def test_who_answered_before_it_was_asked_does_not_count_however_late_it_is_looked_at() -> None:
+def test_a_removal_counts_only_replies_that_follow_its_request() -> None:
     """Reproduces a removal behind which there was no leader: the server had stood still."""
     world = cluster()
     dying, up = [n for n in (1, 2, 3) if n != world.leader_id]
@@ -495,7 +495,7 @@ def test_a_newcomer_is_not_given_up_while_it_is_sent_a_snapshot(
     assert present(world).learners == set()
 
 
-def test_who_insists_leaves_a_majority_that_does_not_answer() -> None:
+def test_a_forced_change_without_a_quorum_completes_when_the_quorum_returns() -> None:
     """The change waits until it does."""
     world = cluster()
     down, up = [n for n in (1, 2, 3) if n != world.leader_id]
@@ -539,7 +539,7 @@ def test_a_newcomer_that_died_at_once_is_not_in_its_own_way() -> None:
     world.until(lambda: votes(world, *({1, 2, 3, 5} - {lost})))
 
 
-def test_who_left_long_ago_has_no_place_to_take() -> None:
+def test_a_removed_member_cannot_be_replaced() -> None:
     world = cluster()
     gone = 3 if world.leader_id != 3 else 2
     index = present(world).index

@@ -28,7 +28,7 @@ def test_a_process_that_was_started_again_is_believed_although_the_old_link_seem
         duplicates.connected(MEMBER, process)
 
 
-def test_who_follows_a_process_that_has_ended_is_no_copy() -> None:
+def test_a_process_that_connects_after_the_previous_one_left_is_not_a_duplicate() -> None:
     duplicates = DuplicateDetector()
     for process in (FIRST, COPY, FIRST):
         duplicates.connected(MEMBER, process)

@@ -153,7 +153,9 @@ def introductions(*configs: NodeConfig) -> tuple[Founding, Introduction]:
         ),
     ],
 )
-def test_what_differs_is_named(other: dict[str, Any], told: str) -> None:
+def test_founding_waits_and_names_the_setting_that_differs(
+    other: dict[str, Any], told: str
+) -> None:
     config = NodeConfig(cluster="a", members=listed(2))
     theirs = attrs.evolve(config, node_id=NodeId(2), **other)
     founding, said = introductions(config, theirs)
@@ -170,7 +172,7 @@ def test_a_strangers_word_does_not_count() -> None:
     assert founding.waiting() == {2: "it has not been reached"}
 
 
-def test_who_is_alone_waits_for_nobody_and_has_an_id_of_its_own() -> None:
+def test_a_sole_server_founds_a_cluster_with_a_unique_id_at_once() -> None:
     first, second = (
         founded_alone(new_identity(NodeConfig(), one * 16, {})) for one in (b"a", b"b")
     )

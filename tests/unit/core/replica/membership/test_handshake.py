@@ -91,7 +91,7 @@ def test_a_first_greeting_that_comes_late_sends_nobody_away() -> None:
     assert "the data directory of member 3 is new" in str(refusal(world, said))
 
 
-def test_bug_d11_nobody_votes_before_all_have_come() -> None:
+def test_bug_d11_no_election_starts_before_all_founders_have_met() -> None:
     world = Members()
     world.cluster_id = NO_CLUSTER
     world.start(1, 2)
@@ -162,7 +162,7 @@ def test_another_directory_is_not_taken_for_the_members_own() -> None:
     assert "the data directory of member 2 is" in str(error)
 
 
-def test_who_was_removed_is_refused_and_who_is_newer_is_not() -> None:
+def test_the_handshake_refuses_removed_members_but_accepts_unknown_new_ones() -> None:
     """A server that lags does not know its leader yet, if that came later."""
     world = founded()
     leader = world.leader

@@ -67,7 +67,7 @@ def level(world: Members) -> int:
     return level_of(world.elect().replica.multiplexer.levels, "steps")
 
 
-def test_bug_j5_what_a_command_does_changes_once_all_members_know_the_new_version() -> None:
+def test_bug_j5_a_new_machine_version_applies_only_once_all_members_have_it() -> None:
     world = Members(registry=OLD).with_session()
     world.do(STEP)
     for node_id in (1, 2):
@@ -148,7 +148,7 @@ def test_a_program_stops_at_the_entry_from_which_on_it_does_not_know_what_to_do(
         mux.apply(entry)
 
 
-def test_nor_does_it_get_past_that_entry_by_a_snapshot() -> None:
+def test_a_snapshot_with_an_unknown_machine_version_is_refused() -> None:
     """Reproduces a server that installed one, and went on doing what the old version did."""
     old = Multiplexer(OLD, LimitsConfig())
     core = encode_core(9, 0, old.sessions, 0, {"steps": 2}, 0)

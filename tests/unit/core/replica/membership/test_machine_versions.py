@@ -147,7 +147,7 @@ def _is_taken(world: Members, node_id: int, operation: list[Any]) -> bool:
     ],
     ids=["command", "parameter", "type", "version", "setting", "setting in open"],
 )
-def test_what_is_new_is_taken_once_the_log_says_that_all_have_it(
+def test_a_new_call_is_accepted_once_the_log_records_that_all_members_know_it(
     new: Registry, operation: list[Any]
 ) -> None:
     """Reproduces the second upgraded server of five, which had heard only the first: a command of
@@ -263,7 +263,7 @@ def test_a_bound_that_became_smaller_takes_nothing_back() -> None:
     assert new.do(SUM, "add", [1, 2, 3])[0] == "bad_command", "what is new keeps to it"
 
 
-def test_what_a_member_does_not_know_is_refused_before_it_is_in_the_log() -> None:
+def test_a_call_that_a_member_does_not_know_is_refused_before_it_is_logged() -> None:
     """Else one client of an upgraded member stops those that are still to be upgraded."""
     log = Log(registry=NEW)
     client = log.client()
@@ -295,7 +295,7 @@ def test_what_a_member_does_not_know_is_refused_before_it_is_in_the_log() -> Non
 
 
 @pytest.mark.parametrize("by_name", [True, False])
-def test_what_exists_is_asked_for_in_a_version_that_all_members_know(by_name: bool) -> None:
+def test_a_resource_is_opened_in_a_version_that_all_members_know(by_name: bool) -> None:
     """It may be deleted before the command is applied, which then made it anew in a version that
     stopped all members that were still to be upgraded.
     """

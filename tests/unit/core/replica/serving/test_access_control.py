@@ -22,7 +22,7 @@ def world():
     return cluster()
 
 
-def test_what_is_denied_stays_out_of_the_log_and_tells_nothing(world) -> None:
+def test_a_denied_command_is_not_logged_and_reveals_no_name(world) -> None:
     ann = Caller(world, ANN)
     ann.open()
     errors = ann.do([named("x", "map"), "set", ["k", b"smuggled"]], [max(world.guarded), "no", []])
@@ -87,7 +87,7 @@ def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member(world) -> No
         greeting.check_certificate(NodeId(99), "node/3")
 
 
-def test_but_a_member_with_old_rules_does_not_refuse_who_may_be_its_leader() -> None:
+def test_a_member_without_a_leader_accepts_peers_that_its_old_rules_deny() -> None:
     world = cluster(3)
     world.members.do([0, "set_rules", ["node/*", "", list(ACTIONS), False]])
     world.members.settle()
@@ -164,7 +164,7 @@ def test_a_rate_is_for_one_identity_and_lets_it_give_back(world) -> None:
     assert ann.do(write) == []
 
 
-def test_who_goes_on_sending_beyond_his_rate_is_disconnected(
+def test_a_client_over_its_rate_quota_is_disconnected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("folkmoot.core.replica.serving.access_control.EXCESS_PER_S", 100)
@@ -177,7 +177,7 @@ def test_who_goes_on_sending_beyond_his_rate_is_disconnected(
     world.members.until(lambda: ann.is_closed, 2)
 
 
-def test_who_is_denied_everything_cannot_connect(world) -> None:
+def test_an_identity_that_is_denied_everything_cannot_connect(world) -> None:
     ann = Caller(world, ANN)
     world.members.do([0, "set_rules", [ANN, "", list(ACTIONS), False]])
     assert ann.is_closed

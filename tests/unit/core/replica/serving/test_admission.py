@@ -141,7 +141,7 @@ def test_a_number_is_compared_also_when_such_a_call_was_right_before(
     [(["add", [1]], ["add", ["1"]]), (["set_many", [{"k": b""}]], ["set_many", [{"k": 1}]])],
     ids=["a type", "an element's type"],
 )
-def test_what_the_machine_here_cannot_take_stops_it_also_when_such_a_call_was_right_before(
+def test_a_logged_call_with_invalid_arguments_faults_even_after_valid_ones(
     right: list[Any], wrong: list[Any]
 ) -> None:
     """It is in the log, so the others' machines have taken it."""

@@ -79,7 +79,7 @@ def test_commands_wait_with_their_client_while_many_bytes_of_it_are_under_way() 
     assert outstanding.size_bytes == 0
 
 
-def test_what_a_client_sent_before_it_left_still_counts() -> None:
+def test_commands_sent_before_a_disconnection_are_applied() -> None:
     world = served()
     client, other = Client(world), Client(world)
     client.send(client.commands(ADD), client.commands(ADD))
@@ -91,7 +91,7 @@ def test_what_a_client_sent_before_it_left_still_counts() -> None:
     assert other.answers[1][1][0] == 3
 
 
-def test_who_leaves_does_not_stay_until_its_commands_are_answered() -> None:
+def test_a_closed_connection_is_removed_before_its_commands_are_answered() -> None:
     world = served()
     client = Client(world)
     put = [["m", "map", 1, {}], "set", ["k", b"x" * BIG]]
@@ -132,7 +132,7 @@ def test_bug_k1_applying_goes_on_in_the_next_turn() -> None:
     assert 1000 <= most < 2 * APPLY_ENTRIES_PER_TURN
 
 
-def test_what_waits_for_a_slow_disk_is_not_proposed_again() -> None:
+def test_commands_that_await_a_slow_disk_are_not_proposed_again() -> None:
     """Its answers come late, so the server routes it again; the log has it already."""
     world = served()
     client = Client(world)
@@ -200,7 +200,7 @@ def test_a_held_session_goes_on_when_half_of_its_room_is_free() -> None:
     world.until(lambda: client.answered > 12, 1.0)
 
 
-def test_who_never_acknowledges_is_sent_away_with_the_reason() -> None:
+def test_a_client_that_never_acknowledges_results_is_disconnected() -> None:
     world, client = crowded()
     world.run(ACKNOWLEDGE_S + 1.0)
     assert "has not acknowledged answers of 20" in client.link.reason
@@ -292,7 +292,7 @@ def resumed(world: Members, client: Client, node_id: int = 1) -> Client:
     return new
 
 
-def test_who_resumes_has_given_a_sign_of_life() -> None:
+def test_resuming_a_session_counts_as_a_heartbeat() -> None:
     world = served()
     client = Client(world)
     session = world[1].replica.multiplexer.sessions.get(client.session_id)

@@ -203,7 +203,7 @@ def test_commands_that_free_are_taken_and_those_beside_them_are_marked() -> None
     assert replica.outstanding.expected(7) == 5
 
 
-def test_what_does_not_exist_may_be_on_its_way_only_behind_other_commands() -> None:
+def test_a_low_disk_admits_freeing_an_absent_resource_only_after_other_commands() -> None:
     """Else who tries again and again to free what is not there would make the log grow."""
     replica, connection, link = short_desk()
     send(replica, connection, 1, 1, "free new")
@@ -213,7 +213,7 @@ def test_what_does_not_exist_may_be_on_its_way_only_behind_other_commands() -> N
     assert taken(replica) == [["free"], ["free new"]]
 
 
-def test_what_was_sent_behind_a_refused_frame_may_come_again() -> None:
+def test_commands_after_a_refused_frame_can_be_resent() -> None:
     replica, connection, link = short_desk()
     send(replica, connection, 1, 1, "set")
     send(replica, connection, 2, 1, "free")  # the client has not heard yet
@@ -231,7 +231,7 @@ def test_when_there_is_room_again_the_next_frame_is_taken() -> None:
     assert taken(replica) == [["set"]]
 
 
-def test_what_may_be_in_the_log_already_is_never_refused() -> None:
+def test_a_frame_that_may_already_be_logged_is_never_refused_as_a_whole() -> None:
     """A session was resumed here from sequence 4 on: what it sends first, it may have sent before.
 
     Once it was answered something here, it sends only what is new.

@@ -86,7 +86,7 @@ def test_an_event_splits_a_group_of_results() -> None:
     assert told.answers == [1, 2, ["command", "no", None], 4], "errors stay with their commands"
 
 
-def test_what_is_small_is_one_frame() -> None:
+def test_small_results_and_events_are_sent_once_in_one_frame_each() -> None:
     told = Told()
     told.answer(4096, [None] * 4096)
     told.tell()
@@ -123,7 +123,7 @@ def test_an_answer_that_no_frame_can_carry_says_so(monkeypatch: Any) -> None:
     assert "was done, but its result has 2097157 bytes" in message
 
 
-def test_what_the_client_acknowledged_unasked_is_passed_over() -> None:
+def test_acknowledged_results_are_not_sent() -> None:
     told = Told()
     told.answer(2, [1, 2])
     told.answer(4, [3, 4])

@@ -70,7 +70,7 @@ def test_a_small_read_does_not_wait_for_a_large_one() -> None:
     assert 0 < len(values(client, 1)) < 5
 
 
-def test_who_does_not_read_is_told_no_more_and_goes_on_where_it_stopped() -> None:
+def test_output_to_a_full_link_pauses_and_resumes_without_loss() -> None:
     world = served()
     slow, other = Client(world), Client(world)
     slow.send(slow.commands([MAP, "set", ["k", BIG]]))
@@ -299,7 +299,7 @@ def test_a_read_that_was_answered_makes_room_for_the_next() -> None:
     assert (reads.count, reads.size_bytes, client.connection.read_bytes) == (0, 0, 0)
 
 
-def test_what_a_full_link_holds_is_counted_once_however_often_it_is_written_to() -> None:
+def test_a_full_links_unsent_bytes_are_counted_once() -> None:
     world = served(unsent_bytes_max=1 << 20)
     client = Client(world)
     client.link.is_full, client.link.unsent_bytes = True, 300_000
@@ -344,7 +344,7 @@ class FillingLink(Link):
         self.is_full = False
 
 
-def test_who_is_sent_away_in_the_middle_of_an_answer_is_told_no_more() -> None:
+def test_output_stops_when_a_client_is_disconnected_during_a_reply() -> None:
     world = served(unsent_bytes_max=1 << 20)
     client = Client(world)
     client.send(client.commands([MAP, "set", ["k", BIG]]))
@@ -464,7 +464,7 @@ def test_a_long_answer_to_an_operator_is_much_work(monkeypatch: pytest.MonkeyPat
     )
 
 
-def test_of_very_many_reads_that_are_due_the_rest_is_answered_at_once(
+def test_reads_beyond_one_turns_limit_are_answered_in_the_next_turns(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(client_output, "RESUMED_MAX", 2)

@@ -133,7 +133,7 @@ def test_a_client_that_left_leaves_nothing_behind() -> None:
     assert desk.due(99, 100) == []
 
 
-def test_who_leaves_costs_no_more_than_what_it_leaves() -> None:
+def test_closing_a_connection_does_not_scan_the_reads_of_others() -> None:
     """Reproduces 22 ms for each connection that closed, while others had 114,000 reads waiting."""
     desk = ReadQueue()
     staying = [Watched() for _ in range(10)]
