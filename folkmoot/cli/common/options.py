@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shlex
 import sys
 from collections.abc import Mapping
 from contextlib import closing
@@ -123,6 +124,12 @@ class Options:
 
         if not self.json:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
+
+    def command(self, *words: str) -> str:
+        """Return a command to suggest, which uses the same cluster and settings as this one."""
+        url = ["--url", self._url] if self._url and self._url != DEFAULT_URL else []
+        config = ["--config", self.config] if self.config else []
+        return shlex.join(["folkmoot", *words, *url, *config])
 
     def confirm(self, question: str) -> None:
         """Abort unless the user agrees. The prompt goes to standard error, not into a pipe."""

@@ -6,7 +6,6 @@ a listed name. The servers check again that each resource is unused when they ap
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections import Counter
 from collections.abc import Mapping
@@ -158,10 +157,10 @@ class BulkDeletion:
         rows = [self._rows[name] for name in sorted(self._rows)]
         self._options.out.table(rows, _COLUMNS)
         if self._first_index:
+            export = self._options.command("export", "--prefix", self._prefix)
             self._options.notice(
-                "to recover deleted data, start with `folkmoot export --prefix "
-                f"{shlex.quote(self._prefix)} --before {self._first_index}`; its --help has the "
-                "steps, and the types that cannot be recovered"
+                f"to recover deleted data, start with `{export} --before {self._first_index}`; "
+                "its --help has the steps, and the types that cannot be recovered"
             )
         if outcomes := Counter(row["outcome"] for row in rows):
             self._options.notice(", ".join(f"{what}: {n:,}" for what, n in outcomes.items()))

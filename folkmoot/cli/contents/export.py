@@ -78,9 +78,10 @@ class Export:
         timeout_s: float,
         *,
         is_past: bool = False,
+        prefixes: Sequence[str] = (),
     ) -> None:
         """Write the whole file. Its last line is missing unless everything succeeds."""
-        self._file.write(to_line({MARK: VERSION}))
+        self._file.write(to_line({MARK: VERSION, **({"prefixes": prefixes} if prefixes else {})}))
         for info in resources:
             if reason := _why_skipped(info, is_past):
                 self._skip(f"{info.type_name} {info.name!r}", reason)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from folkmoot.api.stored_values import AmbiguousCodec, describe_stored
 from folkmoot.cli.common.values import encoding_errors, tag_doubt
 from folkmoot.cli.contents.adapter_base import Adapter, Record
+from folkmoot.cli.contents.adapters import ADAPTERS
 from folkmoot.cli.contents.export_format import MARK, VERSION, Section, check_fields
 from folkmoot.cli.contents.import_replace import Replacement
 from folkmoot.cli.contents.import_source import LineError, Member, Notify, Source
@@ -38,6 +39,8 @@ class Import:
     def __init__(self, spool: Spool, notify: Notify, *, replaces: bool = False) -> None:
         self.sections: list[Section] = []
         self.has_written = False
+        self._prefixes: list[str] = []
+        """The name prefixes of which the export has every data resource that existed."""
         self._spool, self._notify, self._replaces = spool, notify, replaces
 
     @property
@@ -84,10 +87,13 @@ class Import:
 
     def read_export(self, source: Source) -> None:
         """Read an export, which must be complete."""
-        line = source.line
-        if (version := source.value()[MARK]) != VERSION:
+        line, header = source.line, source.value()
+        if (version := header[MARK]) != VERSION:
             advice = "upgrade Folkmoot" if type(version) is int else f"write the number {VERSION}"
             raise LineError(line, f"unknown export format {version!r:.20}: {advice}")
+        self._prefixes = prefixes = header.get("prefixes", [])
+        if type(prefixes) is not list or any(type(one) is not str for one in prefixes):
+            raise LineError(line, f'"prefixes" is {prefixes!r:.40}: expected a list of strings')
         is_complete = False
         while source.peek():
             line, record = source.line, source.value()
@@ -150,7 +156,7 @@ class Import:
             raise UsageError(
                 f"--into needs a file with one resource; this has {len(self.sections)}"
             )
-        self.sections[0].name = name
+        self.sections[0].name, self._prefixes = name, []
 
     async def check(self, cluster: Cluster, timeout_s: float) -> None:
         """Compare the file with the cluster's limits and existing resources."""
@@ -161,6 +167,17 @@ class Import:
                 await _check_target(cluster, section, first, timeout_s)
             except UsageError as error:
                 raise LineError(section.line, error) from None
+
+    async def lacking(self, cluster: Cluster, timeout_s: float) -> list[str]:
+        """With --replace, name the data resources that the export covers but does not contain."""
+        names = {
+            info.name
+            for prefix in (self._prefixes if self._replaces else ())
+            for info in await cluster.resources(prefix=prefix, timeout=timeout_s)
+            # Never suggest deleting an ID generator, which would then issue its IDs again.
+            if info.type_name in ADAPTERS and not ADAPTERS[info.type_name].why_not_restored
+        }
+        return sorted(names - {section.name for section in self.sections})
 
     async def check_types(self, cluster: Cluster, timeout_s: float) -> None:
         """Compare the types of the file's values with those of the stored values."""

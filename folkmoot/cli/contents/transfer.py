@@ -171,7 +171,7 @@ def _export(
             progress(options, "exporting", 0, "entries") as bar,
         ):
             job = Export(file, bar.update)
-            await job.write(cluster, resources, options.timeout, is_past=is_past)
+            await job.write(cluster, resources, options.timeout, is_past=is_past, prefixes=prefixes)
         for one in job.skipped:
             options.notice(f"skipped {one['skipped']}: {one['reason']}")
         if output != "-":
@@ -266,6 +266,10 @@ def import_(
     session owns one of the file's keys.
     It then prints a notice, writes the entries first and deletes the others afterwards.
 
+    --replace changes only the file's resources, and an export omits empty ones. After `export
+    --all` or `--prefix`, it therefore names the matching data resources that the file lacks, which
+    --json lists as not_in_file.
+
     --missing keeps every existing key, even one that is written during the import, and reports how
     many entries it added. It fills a list only if that is empty or holds the start of the file's
     values, sets a counter only if that does not exist, and skips ID generators.
@@ -331,6 +335,7 @@ def _apply(
 
     async def use(cluster: Cluster) -> int:
         await job.check(cluster, options.timeout)
+        lacking = await job.lacking(cluster, options.timeout)
         if checks_types:
             await job.check_types(cluster, options.timeout)
         if dry_run:
@@ -350,7 +355,13 @@ def _apply(
                 options.notice("the import is incomplete; it is safe to run it again")
                 raise
             options.applied = "yes"
-        _summarize(options, job.sections, dry_run=dry_run)
+        for name in lacking:
+            options.notice(
+                f"{name!r} keeps its contents, although it was empty or absent at the export: to "
+                f"match the file, run `{options.command('resource', 'delete', name)}`"
+            )
+        more = {"not_in_file": lacking} if lacking else {}
+        _summarize(options, job.sections, dry_run=dry_run, **more)
         return ExitCode.OK
 
     return with_cluster(options, use)

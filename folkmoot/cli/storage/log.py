@@ -7,6 +7,7 @@ examine a server that cannot start. `check` and `replay` read a copy if the serv
 
 from __future__ import annotations
 
+import shlex
 import socket
 from datetime import datetime
 from pathlib import Path
@@ -274,6 +275,8 @@ def _show_fault(options: Options, directory: Path, result: TrialResult) -> None:
     entry = for_display(result.entry) if result.entry else {}
     found = {"directory": str(directory), **entry, "fault": result.fault}
     line = command_line(str(directory), *result.mark[:3]) if result.mark else None
+    if line and options.config:  # an encrypted directory needs its keyring
+        line += f" --config {shlex.quote(options.config)}"
     found["next"] = line and typed(line)
     if options.json:
         options.out.show(found)

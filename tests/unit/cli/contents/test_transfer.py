@@ -3,6 +3,7 @@
 import io
 import json
 import math
+import re
 from pathlib import Path
 
 import pytest
@@ -208,3 +209,21 @@ def test_json_is_streamed_across_any_chunk_boundary(monkeypatch):
         first = next(members)
         assert file.tell() < 100
         assert {key: value for _, key, value in (first, *members)} == document
+
+
+@pytest.mark.parametrize(
+    ("selection", "named"),
+    [("--all", ["other", "shop/stock"]), ("--prefix shop/", ["shop/stock"]), ("shop/prices", [])],
+)
+def test_replace_names_the_resources_that_were_empty_at_the_export(
+    shell, application, selection, named
+):
+    application.map("shop/prices").set("pears", 3)
+    shell(f"export {selection} -o saved.jsonl")
+    application.counter("shop/stock").set(2)
+    application.map("other").set("coupon", 1)
+    application.id_generator("shop/ids").next()
+    application.queue("shop/jobs").put(1)
+    assert json.loads(shell("import saved.jsonl --replace --json")).get("not_in_file", []) == named
+    shell("import saved.jsonl --replace")
+    assert re.findall(r"resource delete (\S+) --url", shell.stderr) == named
