@@ -131,6 +131,8 @@ class Connections:
         self._by_number: dict[int, Connection] = {}
         self._to_connect: list[tuple[str, Connection]] = []
         self._transport: Transport | None = None
+        self._recoveries = 0
+        """How many of the cluster's recoveries have been logged."""
         self._members: Sequence[str] = ()
         """The servers' addresses that were last passed to `Transport.prefetch`."""
         self._blocked_calls = BlockedCalls()
@@ -166,9 +168,12 @@ class Connections:
         if cluster.members is not self._members and self._transport is not None:
             self._members = cluster.members
             self._transport.prefetch([*cluster.given, *cluster.members])
+        if cluster.recoveries != self._recoveries:
+            self._recoveries = cluster.recoveries
+            _warn_of_recovery()
         if now >= self.poll_at:
             self.poll_at = now + POLL_INTERVAL_S
-            if core.bound and cluster.outdated:
+            if core.bound and not cluster.rejoining.issuperset(cluster.outdated):
                 _warn_of_outdated_url(cluster)
             for number, connection in self._by_number.items():
                 if connection.link is not None and (size_bytes := connection.link.unfinished_bytes):
@@ -207,6 +212,15 @@ class Connections:
     def forget(self) -> None:
         """Forget all connections without closing them. After a fork, they belong to the parent."""
         self._by_number.clear()
+
+
+def _warn_of_recovery() -> None:
+    loggers.client.warning(
+        "the cluster lost its quorum, and was recovered from one member's data. Acknowledged "
+        "writes may be lost, finished jobs may run again, and all sessions and leases have ended. "
+        "Keep this process's URL, unless the other servers rejoin at new addresses",
+        extra={"folkmoot_event": "recovered"},
+    )
 
 
 def _warn_of_outdated_url(cluster: OwnCluster) -> None:

@@ -49,6 +49,10 @@ class OwnCluster:
         """The addresses that the cluster had advertised when it first served the client."""
         self._failed: set[str] = set()
         """Given addresses that have failed since this cluster last answered there."""
+        self.rejoining: set[str] = set()
+        """Given addresses that a recovered cluster has not advertised yet."""
+        self.recoveries = 0
+        """How often the client has followed its cluster through a recovery from quorum loss."""
         self.is_checked = False
         """Whether the first round of asking the configured addresses for their cluster IDs is over,
         or none was needed.
@@ -77,6 +81,7 @@ class OwnCluster:
         self.members = list(other.members)
         self._advertised, self._failed = set(other._advertised), set(other._failed)
         self._first_members = other._first_members
+        self.rejoining = set(other.rejoining)
         self.is_checked, self.next_round.at = True, math.inf
 
     def advertised(self, *addresses: str) -> None:
@@ -84,6 +89,7 @@ class OwnCluster:
         if len(self._advertised) > _ADVERTISED_MAX:
             self._advertised &= {*self.given, *self.members}
         self._advertised.update(filter(None, addresses))
+        self.rejoining.difference_update(addresses)
 
     def failed(self, address: str) -> None:
         """Record that a connection or attempt has failed."""
@@ -156,7 +162,8 @@ class OwnCluster:
                 )
             self.seen_id = cluster_id
             if self.id:
-                self.id = cluster_id
+                self.id, self.rejoining = cluster_id, set(self.given)
+                self.recoveries += 1
             self._foreign.clear()
         elif cluster_id != self.seen_id:
             self._switch_cluster(address, cluster_id, is_check=is_check)
