@@ -5,36 +5,24 @@ It takes no lock, runs no machine and needs little memory, so it is safe beside 
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from collections import deque
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import StorageError
-from folkmoot.core.protocol.batch import FLAG_CONFIGURATION
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.levels import check_known
 from folkmoot.core.protocol.snapshot_data import RecordKind
-from folkmoot.core.raft.membership import effective
 from folkmoot.core.server.missing_machines import MissingMachines
-from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.snapshot.compaction_policy import decode_members
+from folkmoot.core.server.stored_members import read_store, stored_members
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineMissing, Unserved
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resources.resource_types import UnknownType
 from folkmoot.core.state.restore import BROKEN_FIELDS
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.backups.live_copy import current_manifest
-from folkmoot.core.storage.backups.rescue_folder import replay_manifest
 from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.metadata.manifest import replace_manifest
 from folkmoot.transport.codec import unpack
-
-_ATTEMPTS = 5
-"""An attempt can fail because a running server changes the files while they are read."""
 
 
 def check_machines(config: NodeConfig, registry: Registry) -> None:
@@ -45,30 +33,21 @@ def check_machines(config: NodeConfig, registry: Registry) -> None:
     if config.data_dir is None or not layout.is_data_directory(config.data_dir):
         return
     files = DirectoryFiles(config.data_dir, Keyring.load(config.storage.keyring))
-    for _ in range(_ATTEMPTS - 1):
-        with suppress(StorageError):
-            _check(files, config, registry)
-            return
-    _check(files, config, registry)
+    read_store(files, config.storage, lambda store: _check(store, config, registry))
 
 
-def _check(files: DirectoryFiles, config: NodeConfig, registry: Registry) -> None:
-    with closing(OverlayFiles(files, MemoryFiles())) as overlay:
-        replace_manifest(overlay, replay_manifest(current_manifest(files)))
-        store, empty = LogStore(overlay, config.storage, None), Multiplexer(registry, config.limits)
-        members = Bootstrap.decode(store.identity.bootstrap).configuration
-        if store.compaction.index:
-            saved = decode_members(_check_snapshot(store, empty))
-            members = saved if saved.index else members
-        missing = MissingMachines(empty)
-        log = missing.reading(store.batches(store.compaction.index + 1))
-        members = effective(members, [one for one in log if one.flags & FLAG_CONFIGURATION])
-        missing.check(store.known_faults)
-        check_known(members.levels, registry.levels, "this data directory")
+def _check(store: LogStore, config: NodeConfig, registry: Registry) -> None:
+    empty = Multiplexer(registry, config.limits)
+    if store.compaction.index:
+        _check_snapshot(store, empty)
+    missing = MissingMachines(empty)
+    deque(missing.reading(store.batches(store.compaction.index + 1)), maxlen=0)
+    missing.check(store.known_faults)
+    check_known(stored_members(store).levels, registry.levels, "this data directory")
 
 
-def _check_snapshot(store: LogStore, empty: Multiplexer) -> bytes:
-    """Check the types of the snapshot's intact resources, and return its encoded members."""
+def _check_snapshot(store: LogStore, empty: Multiplexer) -> None:
+    """Check the types of the snapshot's intact resources."""
     source, missing = store.snapshot.read_back(), []
     quarantined = {one.resource_id for one in store.known_faults}
     for kind, number, data in source.records():
@@ -82,4 +61,3 @@ def _check_snapshot(store: LogStore, empty: Multiplexer) -> bytes:
                 missing.append(Unserved(name, type_name, error.here, fault))
     if missing:
         raise MachineMissing(missing)
-    return source.configuration

@@ -21,9 +21,11 @@ import anyio
 from folkmoot.cli.local.processes import bind_address, why_taken
 from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.errors import FolkmootError, StorageError
-from folkmoot.core.replica.membership.founding import check_founder, required_node_id
+from folkmoot.core.replica.membership.founding import check_founder
 from folkmoot.core.server.self_report import host_facts, settings_of
+from folkmoot.core.server.stored_members import check_owner
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.backups import rescue_folder
@@ -46,7 +48,7 @@ SYNCS, SYNCS_S = 200, 1.0
 """The fsync test stops after this many syncs or this many seconds, whichever comes first."""
 _Tests = dict[str, Callable[[NodeConfig], Iterator[Finding]]]
 _OTHER_DIRECTORY = (
-    "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
+    f"Mount or specify the correct data_dir. If it is lost, replace the member. {REJOIN}."
 )
 
 
@@ -163,8 +165,10 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
     name = Bootstrap.decode(found.bootstrap).cluster
     if name is not None and config.cluster not in (name, NodeConfig().cluster):
         yield wrong(f"{directory} belongs to cluster {name!r}, not {config.cluster!r}")
-    if required_node_id(config, found) not in (0, found.node_id):
-        yield wrong(f"{directory} belongs to member {found.node_id}")
+    try:
+        check_owner(DirectoryFiles(directory, Keyring.load(config.storage.keyring)), config, found)
+    except StorageError as error:
+        yield wrong(f"{directory} belongs to member {found.node_id}", advice=f"{error}.")
     known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
     own, wanted = credentials_in(config.tls, of_server=True), known.get(found.node_id)
     if own and wanted and own.subject != wanted:

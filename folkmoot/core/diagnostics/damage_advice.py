@@ -5,10 +5,12 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-MEMBER_REMEDY = (
-    "The other members have the data: stop this server, move its data directory away, and start "
-    "it with `--join ADDRESS`, using the client address of another member."
+REJOIN = (
+    "Only if `folkmoot status` shows a leader while this server is stopped, move its data "
+    "directory away, and start it with `--join ADDRESS`, using the client address of another member"
 )
+"""How to rebuild a member. Without a quorum it could not join, and its data may be needed."""
+MEMBER_REMEDY = f"The other members have the data: stop this server. {REJOIN}."
 SOLE_REMEDY = (
     "Keep the server running, because it has the only complete copy of the data. Run `folkmoot "
     "snapshot save FILE` or, if that fails, `folkmoot export --all -o FILE`. Then stop the server "

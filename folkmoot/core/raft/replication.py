@@ -25,6 +25,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft.effects import LogRead
@@ -101,7 +102,7 @@ class Replication:
             raise NotAMember(
                 f"the log of member {sender} ends at entry {reply.last_index}, and it had "
                 f"acknowledged {progress.match_index}: its data directory is an old copy, or its "
-                "disk loses what was synced. Start it on an empty directory, with --join"
+                f"disk loses what was synced. {REJOIN}"
             )
         if reply.success:
             # The boundaries of compacted batches are unknown, and no longer matter.

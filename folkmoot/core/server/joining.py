@@ -262,19 +262,24 @@ async def check_free(transport: Transport, config: NodeConfig) -> None:
         await listener.aclose()
 
 
-async def check_alone(transport: Transport, config: NodeConfig, cluster_id: bytes) -> None:
+async def check_alone(
+    transport: Transport, config: NodeConfig, cluster_id: bytes, succeeds: Sequence[bytes] = ()
+) -> None:
     """Raise NotAMember if a single-member cluster's join addresses belong to another cluster.
 
-    This happens when a server that was meant to join was first started without --join.
+    This happens when a server that was meant to join was first started without --join. The
+    clusters in `succeeds` do not count, because this one was recovered from them.
     """
     for address in config.join.addresses.split(","):
         try:
-            await ask_server(transport, address.strip(), ("status",), cluster_id)
+            response = await ask_server(transport, address.strip(), ("status",))
+            if response.cluster_id not in succeeds:
+                await ask_server(transport, address.strip(), ("status",), cluster_id)
         except OtherCluster:
             raise NotAMember(
                 f"{config.data_dir} holds a single-member cluster, but {address} belongs to a "
-                "different cluster: to join, use an empty data directory; to keep this cluster, "
-                "omit --join"
+                "different cluster: to keep this cluster, omit --join. Only if you do not need "
+                "its data, move the directory away, and join with an empty data directory"
             ) from None
         except (Elsewhere, FolkmootError):
             continue  # the address may be outdated
@@ -317,7 +322,8 @@ def removed(own: Identity) -> NotAMember:
     """Return the error that stops a joining server that an operator has removed."""
     return NotAMember(
         f"member {own.node_id} was removed from the cluster before it had finished joining. To "
-        "join again, start this server on an empty directory"
+        "join again, start this server on an empty directory, which is safe because the cluster "
+        "no longer counts on its data"
     )
 
 

@@ -41,7 +41,6 @@ from folkmoot.core.replica.membership.founding import (
     check_founder,
     founded_alone,
     new_identity,
-    required_node_id,
 )
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
@@ -68,6 +67,7 @@ from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, memory_use, settings_of
 from folkmoot.core.server.startup import Environment, build_replica
+from folkmoot.core.server.stored_members import check_owner
 from folkmoot.core.server.unsynced_tail import recover_tail
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.machine import Registry
@@ -283,7 +283,8 @@ class Server:
         if found is None or found.is_blank:
             check_founder(config)
             return founded_alone(identity) if config.is_embedded else identity
-        return attrs.evolve(identity, node_id=required_node_id(config, found))
+        check_owner(self._files, config, found)
+        return attrs.evolve(identity, node_id=found.node_id)
 
     def _join_directory_id(self, new_id: bytes) -> bytes | None:
         """Return the directory ID to join with, or None if this server is already a member.
@@ -352,7 +353,7 @@ class Server:
         was_alone = present.is_alone(config.node_id) and present.last_id == config.node_id
         was_alone = was_alone and config.node_id in first.configuration.members
         if config.join.addresses and was_alone:
-            await check_alone(self.transport, config, store.identity.cluster_id)
+            await check_alone(self.transport, config, store.identity.cluster_id, first.succeeds)
         self._log_recovery(store, config.members)
         self._warn_if_join_missing(config)
 

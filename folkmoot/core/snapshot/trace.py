@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
@@ -63,8 +64,7 @@ class SnapshotTooLarge(TraceEvent):
         return (
             f"the snapshot up to {self.index} does not fit into memory beside the old state: only "
             f"{self.free_bytes} bytes were left. It is tried again in {self.retry_in_s:g} s. Give "
-            "this server more memory, delete data and restart it, or start it on an empty "
-            "directory with --join"
+            f"this server more memory, delete data and restart it, or rebuild it. {REJOIN}"
         )
 
 

@@ -291,7 +291,7 @@ def _check_identity(files: Files, found: Manifest, identity: Identity) -> Manife
     if identity.node_id and found.node_id != identity.node_id:
         raise StorageError(
             f"{files.describe('')} belongs to node {found.node_id}, this is node "
-            f"{identity.node_id}; use the directory of this member, or an empty one"
+            f"{identity.node_id}; use the directory of this member"
         )
     if found.identity.is_blank and found.bootstrap != identity.bootstrap:
         found = attrs.evolve(found, bootstrap=identity.bootstrap)

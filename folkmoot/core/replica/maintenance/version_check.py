@@ -20,6 +20,7 @@ import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain, islice, zip_longest
 
+from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.levels import PROGRAM, Levels, level_of
 from folkmoot.core.replica.local_member import LocalMember
@@ -173,7 +174,7 @@ class VersionCheck:
             f"version on member {member}: at entry {index}, {what} of {resource.name!r} differs. "
             "Install the older version, or one that changes nothing until context.version is "
             f"{version} (see check_machine(previous=)). If this server has already served "
-            "with the new version, also give it an empty directory and --join"
+            f"with the new version, it must also be rebuilt. {REJOIN}"
         )
 
 

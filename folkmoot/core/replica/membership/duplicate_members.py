@@ -45,7 +45,7 @@ class DuplicateDetector:
                 raise NotAMember(
                     f"member {node_id} is running already, and this is another process with a copy "
                     "of its data directory. A copy may not run: to have one more server, start it "
-                    "on an empty directory, with --join"
+                    "with --join and a new directory, and leave the running member as it is"
                 )
             if conflict == _Conflict(process, before):
                 conflict.is_first_back = True

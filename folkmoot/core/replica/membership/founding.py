@@ -43,6 +43,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 
 _LIST_CHARACTERS_MAX = 2000
+_RESTORE = "restored backup"
 
 
 @lazy_attrs.frozen
@@ -104,7 +105,7 @@ def _shared_settings(identity: Identity) -> dict[str, Any]:
     settings: dict[str, Any] = {"cluster": bootstrap.cluster, "members": listed}
     settings |= {f"limits.{name}": value for name, value in bootstrap.limits.items()}
     settings["versions of machines"] = dict(bootstrap.configuration.levels)
-    return settings | {"restored backup": identity.restore_id.hex()}
+    return settings | {_RESTORE: identity.restore_id.hex()}
 
 
 class Founding:
@@ -199,6 +200,8 @@ class Founding:
         if theirs.is_founded:
             return f"it belongs to cluster {theirs.cluster_id.hex()} already"
         different = differences(self._settings, theirs.beginning)
+        if self._settings[_RESTORE] != theirs.beginning.get(_RESTORE):
+            different += ": restore all members with the same backup, --bump and --after INDEX"
         if different:
             return f"it was started with {different}"
         if own.has_cluster:
@@ -249,7 +252,7 @@ def check_founder(config: NodeConfig) -> None:
 
 
 def required_node_id(config: NodeConfig, found: Identity) -> NodeId:
-    """Return the node ID that a used data directory must have, or 0 if any will do."""
+    """Return the node ID that the settings expect of a used data directory, or 0 if any will do."""
     # A member that joined later may be missing from the list of initial members.
     is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
     is_listed = is_first or found.node_id in {one.node_id for one in config.members}

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
@@ -69,7 +70,8 @@ def abandoned(reason: str, peer_address: str) -> NotAMember:
     """Return the error that stops a server whose join was abandoned."""
     return NotAMember(
         f"the join was abandoned: {reason}. Check that the members can reach {peer_address}, then "
-        "restart this server with --join (on an empty directory, below feature level 4)"
+        "restart this server with --join. Below feature level 4, first move its data directory "
+        "away, which is safe because it has never voted"
     )
 
 
@@ -173,9 +175,9 @@ class MemberLifecycle:
         is_restored = self.identity.restore_id != NEVER_RESTORED
         if self.founding is not None and is_restored and code == NotAMember.code:
             message = (
-                "it still belongs to an older cluster. To join that cluster, remove this server's "
-                "data directory and use --join. To create a new one, stop all old members and "
-                "restore each from this backup, which discards later writes"
+                "it still belongs to an older cluster. To join that cluster if it has a leader, "
+                "move this restored directory away and use --join. To create a new one, stop all "
+                "old members and restore each from this backup, which discards later writes"
             )
         elif code == NotAMember.code:
             self.not_a_member = NotAMember(message)
@@ -200,9 +202,9 @@ class MemberLifecycle:
         it. Its log must therefore lack entries that it once acknowledged.
         """
         self.not_a_member = NotAMember(
-            f"this data directory is an old copy: it predates member {node_id}. Start the server "
-            f"on an empty directory, with --join. If you never added a member {node_id}, keep "
-            "this directory: something is impersonating a member"
+            f"this data directory is an old copy: it predates member {node_id}. {REJOIN}. If you "
+            f"never added a member {node_id}, keep this directory: something is impersonating a "
+            "member"
         )
 
     # -- bootstrapping and joining -----------------------------------------------------------------
