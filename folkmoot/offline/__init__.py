@@ -10,7 +10,8 @@ Read the modules in this order:
 
 1. `member.py` opens a directory as a `StoppedMember`, and replays its log.
 2. `backup.py` writes a backup file, and `restore.py` builds a new cluster's directory from one.
-   `rescue.py` decides where the backup of a broken resource ends.
+   `rescue.py` decides where the backup of a broken resource ends. `replaced.py` finds the index
+   that a restore must pass, and `consequences.py` the warnings that it prints.
 3. `recover.py` combines those two after a loss of quorum, and then exchanges the directories.
 4. `trial.py` checks new state machine code against the data. `trial_process.py` runs that check in
    a child process, with the help of `machines.py` and `entries.py`.

@@ -7,9 +7,11 @@ renamed, never modified or deleted.
 
 from __future__ import annotations
 
+import glob
 import itertools
+import shutil
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import attrs
@@ -55,6 +57,7 @@ def recover_member(
     addresses: tuple[str, str],
     to: Path | None,
     bump: int,
+    after: int = 0,
     check_lost: Callable[[NodeConfig, Configuration, list[bytes]], None],
     on_built: Callable[[], None],
 ) -> Recovery:
@@ -68,6 +71,7 @@ def recover_member(
     new = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
     member, predecessors = _new_member(config, old, new, addresses)
     backup = new.with_name(f"{new.name}.backup.partial")
+    _remove_working_files(old, backup)
     try:
         # Hold the lock until the exchange: a server that started meanwhile would lose its writes.
         with ExitStack() as locked:
@@ -76,7 +80,7 @@ def recover_member(
             check_lost(member, _membership(backup, member.storage.keyring), predecessors)
             if to is None:
                 _move_leftover_aside(reporter, new, old)
-            restored = restore(reporter, backup, member, machines, bump, predecessors)
+            restored = restore(reporter, backup, member, machines, bump, predecessors, after=after)
             # The directory comes last, so its owner cannot enter it while its files change owner.
             keep_owner([*new.rglob("*"), new], old)
             on_built()
@@ -88,6 +92,17 @@ def recover_member(
     finally:
         backup.unlink(missing_ok=True)
     return Recovery(member, old_data, restored.state, saved.left_out)
+
+
+def _remove_working_files(old: Path, backup: Path) -> None:
+    """Remove the temporary backup and working copies of killed attempts, which `old` reproduces."""
+    pattern = f"{glob.escape(backup.name)}.{'[0-9a-f]' * 8}"
+    with closing(DirectoryFiles(old)) as files:
+        files.lock()  # an attempt that is still running holds this lock
+        for directory in backup.parent.glob(f"{pattern}.work.partial"):
+            shutil.rmtree(directory)
+        for file in backup, *backup.parent.glob(f"{pattern}.partial"):
+            file.unlink(missing_ok=True)
 
 
 def _membership(backup: Path, keyring: str) -> Configuration:

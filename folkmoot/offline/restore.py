@@ -74,12 +74,13 @@ def restore(
     bump: int,
     succeeds: Sequence[bytes] = (),
     decrypt_with: str = "",
+    after: int = 0,
 ) -> Restored:
     """Restore the backup at `path` into `config.data_dir`, which must be missing or empty.
 
-    `bump` is added to the log index, so that new tokens exceed the old cluster's. `succeeds` lists
-    the IDs of the clusters that the new one replaces. `decrypt_with` is the path of the backup's
-    keyring, if that differs from the member's.
+    `bump` is added to the backup's log index, or to `after` if that is higher, so that new tokens
+    exceed the old cluster's. `succeeds` lists the IDs of the clusters that the new one replaces.
+    `decrypt_with` is the path of the backup's keyring, if that differs from the member's.
     """
     assert config.data_dir is not None, "no directory to restore into"
     directory = Path(config.data_dir)
@@ -90,7 +91,9 @@ def restore(
         reporter.notice(f"{directory} will not be encrypted: storage.keyring is not set")
     state = verified(reporter, backup, config, Registry.of([*BUILTIN_MACHINES, *machines]))
     members = config.members or (config.member(),)
-    begun = beginning(backup.table, backup.id, state, members, config.cluster, bump, succeeds)
+    begun = beginning(
+        backup.table, backup.id, state, members, config.cluster, bump, succeeds, after
+    )
     content = first_content(config, begun)
     try:
         _check_space(directory, backup)

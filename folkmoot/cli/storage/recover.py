@@ -16,6 +16,7 @@ from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.storage.new_cluster import after_option, index_after, warn_of_consequences
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from folkmoot.core.config import NodeConfig
     from folkmoot.core.raft import Configuration
     from folkmoot.core.state.multiplexer import Multiplexer
+    from folkmoot.offline.recover import Recovery
 
 ASK_S = 2.0
 """Each other member has at least this long to accept a connection, and again to respond."""
@@ -68,9 +70,9 @@ If a majority of the old members can still be started, do that instead."""
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
-    help="Amount added to tokens, versions and ids. Double it if the same cluster was recovered "
-    "or restored before.  [default 300000000]",
+    help="Amount added to tokens, versions and ids.  [default 300000000]",
 )
+@after_option
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @machine_option
 @click.pass_obj
@@ -82,6 +84,7 @@ def recover(
     to: Path | None,
     lost: tuple[int, ...],
     bump: int | None,
+    after: Path | int | None,
     yes: bool,
     machines: tuple[str, ...],
 ) -> int:
@@ -90,6 +93,10 @@ def recover(
     Stop the server first. Choose the data directory with the highest log_last_term and, if tied,
     the highest log_last_index; `folkmoot log inspect` shows both. The old directory is kept next
     to the new one.
+
+    Pass the server's --config and --machine options. If another recovery or restore has served
+    clients since this member stopped, also pass --after with a directory of that cluster, or the
+    new one can issue its tokens and ids again.
 
     It waits 2 seconds for each old member to respond. --timeout can extend that, but not shorten
     it.
@@ -120,52 +127,89 @@ def recover(
     def on_built() -> None:
         options.applied = "maybe"
 
-    addresses = parse_addresses(address)
+    addresses, config = parse_addresses(address), options.load().node
+    index = index_after(options, after, config.storage.keyring)
     result = recover_member(
         options,
-        options.load().node,
+        config,
         old,
         kinds,
         addresses=addresses,
         to=to,
         bump=bump or RECOVERY_BUMP,
+        after=index,
         check_lost=partial(_check_lost, options, lost),
         on_built=on_built,
     )
     options.applied = "yes"
-    held_s = max((one.timeout_ms / 1000 for one in result.state.sessions), default=0.0)
-    _show_result(options, to or directory, result.old_data, result.left_out, held_s)
+    retry = f"recover {to or directory} again"
+    warnings = warn_of_consequences(options, result.state, index, bump, retry=retry)
+    _show_result(options, to or directory, result, warnings)
     _warn_of_leases(options, result.state)
-    command = _start_command(to or directory, address, result.config, machines)
-    options.notice(f"start it: {command}")
+    _show_next_steps(options, to or directory, result.config, machines)
     return ExitCode.OK
 
 
-def _start_command(
-    directory: Path, address: str, config: NodeConfig, machines: Sequence[str]
-) -> str:
-    """Return the command line that starts the recovered member."""
-    words = ["folkmoot", "server", "--data-dir", str(directory), "--address", address]
-    if config.tls.directory:  # a placeholder, because `recover` also accepts a client certificate
-        words += ["--tls", "SERVER_CERT_DIR"]
-    elif config.tls.insecure:
-        words.append("--insecure")
-    if config.storage.keyring:
-        words += ["--set", f"storage.keyring={config.storage.keyring}"]
+def _show_next_steps(
+    options: Options, directory: Path, member: NodeConfig, machines: Sequence[str]
+) -> None:
+    """Print how the recovered member starts, and how the others join it."""
+    words = _location_options(options.load().node, directory, member)
+    if options.config is not None:
+        if words:
+            options.notice(
+                f"{options.config} does not describe the recovered member: before its service "
+                f"starts, make sure that its settings match {shlex.join(words)}"
+            )
+        words = ["--config", options.config, *words]
+    words += _security_options(options)
     for machine in machines:
         words += ["--machine", machine]
-    return shlex.join(words)
+    options.notice(
+        "once it runs, move the data directory of each other server aside, and start that server "
+        f"with its usual options and: --join {member.client_address}"
+    )
+    options.notice(f"start it: {shlex.join(['folkmoot', 'server', *words])}")
+
+
+def _location_options(given: NodeConfig, directory: Path, member: NodeConfig) -> list[str]:
+    """Return the options for the recovered member's directory and addresses, if `given` differs."""
+    words = []
+    if given.data_dir is None or Path(given.data_dir).resolve() != directory.resolve():
+        words += ["--data-dir", str(directory)]
+    address, own = f"{member.peer_address},{member.client_address}", given.member()
+    if address == f"{own.peer_address},{own.client_address}":
+        return words
+    if given.members:  # a member list excludes --address, so replace the list
+        return [*words, "--node-id", str(member.node_id), "--member", f"{member.node_id}={address}"]
+    return [*words, "--address", address]
+
+
+def _security_options(options: Options) -> list[str]:
+    """Return the options for the TLS settings and the keyring that came from the environment."""
+    from folkmoot.settings.config_sources import from_environment
+
+    given = {name: one.value for name, one in from_environment(os.environ).items()}
+    words = []
+    if given.get("tls.directory"):  # a placeholder, as `recover` also accepts a client certificate
+        words += ["--tls", "SERVER_CERT_DIR"]
+    elif given.get("tls.insecure"):
+        words.append("--insecure")
+    if keyring := given.get("storage.keyring"):
+        words += ["--set", f"storage.keyring={keyring}"]
+    return words
 
 
 def _show_result(
-    options: Options, directory: Path, kept: Path, left_out: Sequence[str], held_s: float
+    options: Options, directory: Path, result: Recovery, warnings: dict[str, object]
 ) -> None:
-    data = {"directory": str(directory), "before": str(kept), "left_out": list(left_out)}
+    kept, left_out = result.old_data, list(result.left_out)
+    data = {"directory": str(directory), "before": str(kept), "left_out": left_out, **warnings}
     text = f"{directory} is the first member of a new cluster; the old data is in {kept}"
     options.out.show(data, text if options.out.is_terminal else f"{directory}\t{kept}")
     for left in left_out:
         options.notice(f"left out: {left}")
-    if held_s:
+    if held_s := max((one.timeout_ms / 1000 for one in result.state.sessions), default=0.0):
         options.notice(
             f"disconnected clients hold their locks for up to {held_s:g} s after the majority was "
             "lost: wait that long before you start the server"
@@ -247,8 +291,9 @@ async def _probe(address: str, cluster_ids: set[str], timeout_s: float) -> str:
         )
     if not is_old and not cluster_ids.isdisjoint(status.get("succeeds", ())):
         raise UsageError(
-            f"another member was recovered already, and is running at {address}: start this "
-            "server with --join and an empty directory"
+            f"another member was recovered already, and is running at {address}: if that cluster "
+            "has the data that you need, move this directory aside, and start this server with "
+            f"--join {address}"
         )
     return f"{address} answers" if is_old else ""
 

@@ -13,10 +13,12 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.cli.operate.server import check, server_config, server_options
+from folkmoot.cli.storage.new_cluster import after_option, index_after, warn_of_consequences
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
     from folkmoot.cli.storage.snapshot_save import Saved
+    from folkmoot.core.config import NodeConfig
     from folkmoot.core.snapshot.contents import Survey
     from folkmoot.core.storage.backups.backup_file import Backup, Description
 
@@ -246,6 +248,7 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
     metavar="N",
     help="Amount added to indexes, tokens, versions and ids.  [default 1000000000]",
 )
+@after_option
 @_decrypt_with
 @click.pass_obj
 def restore(
@@ -256,32 +259,62 @@ def restore(
     log_level: str,
     embedded: bool,
     bump: int | None,
+    after: Path | int | None,
     decrypt_with: str,
     **given: Any,
 ) -> int:
     """Restore the backup FILE for one member of a NEW cluster.
 
     \b
-    folkmoot snapshot restore FILE --config node-1.toml
-    folkmoot snapshot restore FILE --embedded --data-dir data
+    folkmoot snapshot restore FILE --config node-1.toml --after data.old
+    folkmoot snapshot restore FILE --embedded --data-dir data --after data.old
 
     Takes the same options as `folkmoot server`. Run it for each member with the same
-    FILE, member list and --bump, then start the servers.
+    FILE, member list and --bump, then start the servers. Pass --after DIR on the first
+    member, and the index that it prints on the others.
 
     The cluster gets a new id once all members have started, and rejects members of the old
     cluster. All sessions and leases are ended, so all locks are free.
 
-    New tokens and versions exceed all old ones, provided that the old cluster wrote fewer than
-    --bump entries after the backup. If a cluster restored from this backup has already served
-    clients, double --bump when you restore it again.
+    New tokens, versions and ids exceed all old ones, provided that --bump covers the ids issued
+    since the backup and the log entries that --after lacks. Without --after, it must also cover
+    the bump of every restore and recovery since the backup.
 
-    The directory is created only if the restore is complete and durable. Piped columns: directory,
-    epoch, index.
+    It names the schedules, queues and topics whose work can repeat, and any limit that the data
+    exceeds. The directory is created only if the restore is complete and durable. Piped columns:
+    directory, epoch, index. --json includes after, can_repeat and warnings.
     """
-    from folkmoot.api.url import shared_path
-    from folkmoot.core.errors import ConfigError
     from folkmoot.core.snapshot.new_cluster import BUMP
     from folkmoot.offline.restore import restore as restore_member
+
+    config = _restored_config(options, embedded, given)
+    kinds = load_machines(options, machines)
+    index = index_after(options, after, config.storage.keyring, decrypt_with)
+    made = restore_member(
+        options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with, after=index
+    )
+    options.applied = "yes"
+    retry = f"move {made.directory} away, and restore again"
+    data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
+    data |= warn_of_consequences(options, made.state, index, bump, retry=retry)
+    text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
+    if options.out.is_terminal:
+        text = (
+            f"{data['directory']}: node {data['node_id']} of a new cluster, "
+            f"epoch {data['epoch']}, {data['resources']} resources; "
+            f"{data['sessions_ended']} sessions and {data['leases_ended']} leases will have ended"
+        )
+    options.out.show(data, text)
+    if isinstance(after, Path) and len(config.members) > 1:
+        same_bump = f" --bump {bump}" if bump else ""
+        options.notice(f"restore the other members with: --after {index}{same_bump}")
+    return ExitCode.OK
+
+
+def _restored_config(options: Options, embedded: bool, given: dict[str, Any]) -> NodeConfig:
+    """Return the settings of the member to restore, or raise if they would not form one cluster."""
+    from folkmoot.api.url import shared_path
+    from folkmoot.core.errors import ConfigError
 
     try:
         config = server_config(options, embedded=embedded, standalone=True, **given)
@@ -306,16 +339,4 @@ def restore(
             "separate cluster. Pass the same --member options to all of them, or restore one "
             "without join.addresses and let the others join with empty directories"
         )
-    kinds = load_machines(options, machines)
-    made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
-    data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
-    text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
-    if options.out.is_terminal:
-        text = (
-            f"{data['directory']}: node {data['node_id']} of a new cluster, "
-            f"epoch {data['epoch']}, {data['resources']} resources; "
-            f"{data['sessions_ended']} sessions and {data['leases_ended']} leases will have ended"
-        )
-    options.applied = "yes"
-    options.out.show(data, text)
-    return ExitCode.OK
+    return config

@@ -10,7 +10,8 @@ Pure: no I/O, no clock, no randomness. The result is the same for every member, 
 - All sessions end, with their locks and subscriptions. Every member's log starts with an entry that
   ends them, which is applied like any other.
 - The log index jumps ahead by a large number, the bump. Fencing tokens and versions are log
-  indexes, and new ones must exceed all that the old cluster issued after the backup.
+  indexes, and new ones must exceed all that the old cluster issued after the backup. If that
+  cluster was itself restored since the backup, the jump must start from its last index.
 
 Without the bump, fencing would fail:
 
@@ -62,7 +63,7 @@ class Beginning:
     """The initial contents of each restored member's directory, apart from the backup's files."""
 
     point: LogPoint
-    """The snapshot's log position in the new cluster. Its index is the backup's plus `bump`."""
+    """The snapshot's log position in the new cluster, which includes the bump."""
     epoch: int
     restore_id: bytes
     """A hash of the backup's ID, the epoch and the new index. It is the same on all members."""
@@ -82,11 +83,13 @@ def beginning(
     cluster: str,
     bump: int,
     succeeds: Sequence[bytes] = (),
+    after: int = 0,
 ) -> Beginning:
     """Compute the initial contents of a new cluster from a backup's `table` and `state`.
 
-    `succeeds` lists the IDs of replaced clusters, whose members must stop if they return. Raises
-    StorageCorrupt if the table and the state disagree.
+    `succeeds` lists the IDs of replaced clusters, whose members must stop if they return. `after`
+    is the last log index of the replaced cluster, if it is known. Raises StorageCorrupt if the
+    table and the state disagree.
     """
     point = table.point
     if (state.index, state.time) != (point.index, point.log_time):
@@ -95,7 +98,7 @@ def beginning(
             f"time {state.time}: restore another backup"
         )
     assert 1 <= bump <= BUMP_MAX, f"a bump of {bump}"
-    first = LogPoint(point.index + bump, point.term, point.log_time)
+    first = LogPoint(max(point.index, after) + bump, point.term, point.log_time)
     epoch = table.epoch + 1
     level = level_of(state.levels, PROGRAM)
     calls = state.directory.level_rules.calls_at(level, calls_of(state.directory.calls()))

@@ -13,7 +13,7 @@ record and in one response.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import LimitExceeded, OutOfBounds
@@ -107,6 +107,11 @@ class ListMachine(WatchedMachine):
     def index(self, context: QueryContext, value: bytes) -> int | None:
         """Return the position of the first occurrence of `value`, or None if there is none."""
         return self._values.index(value) if value in self._values else None
+
+    @property
+    def folkmoot_contents(self) -> Iterable[tuple[str, bytes]]:
+        """The values, with empty keys, which a restore compares with the size limits."""
+        return (("", value) for value in self._values)
 
     @property
     def folkmoot_count(self) -> int:

@@ -44,7 +44,7 @@ it until its `expired` event, so that they agree with watches.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, MutableMapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, MutableMapping, Sequence, Set
 from itertools import islice, repeat, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
@@ -231,6 +231,11 @@ class MapMachine(HistoryMachine):
         """False only if no key expires by wall time, so that `_is_expired` can be skipped."""
         self._owners: MutableMapping[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
+
+    @property
+    def folkmoot_contents(self) -> Iterable[tuple[str, bytes]]:
+        """The keys and values, which a restore compares with the size limits."""
+        return self._values.items()
 
     @property
     def folkmoot_count(self) -> int:

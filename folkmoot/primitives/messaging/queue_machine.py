@@ -689,6 +689,16 @@ class QueueMachine(ConfigurableMachine):
         return self._tokens.last
 
     @property
+    def folkmoot_contents(self) -> Iterable[tuple[str, bytes]]:
+        """The jobs' keys and values, which a restore compares with the size limits."""
+        return ((item.key, item.value) for item in self._items.values())
+
+    @property
+    def folkmoot_can_repeat(self) -> bool:
+        """Whether any job is unfinished, and would run again if this state were restored."""
+        return len(self._items) > len(self._dead)
+
+    @property
     def folkmoot_count(self) -> int:
         """The number of jobs, which is recorded if the resource is deleted."""
         return len(self._items)

@@ -100,6 +100,11 @@ class ScheduleMachine(HeldMachine):
         """Return the last occurrence that fired, with the schedule's holder and waiters."""
         return {**self.parties(context), "fired_ms": self._fired_ms}
 
+    @property
+    def folkmoot_can_repeat(self) -> bool:
+        """Whether a run is recorded, so that after a restore a later one would appear missed."""
+        return self._fired_ms > 0
+
     def is_empty(self) -> bool:
         """Return whether the schedule has no recorded occurrence and no claims."""
         return not self._fired_ms and super().is_empty()

@@ -39,7 +39,7 @@ all messages, the cursors, and the last fencing token.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import nsmallest
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
@@ -413,6 +413,16 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         a token.
         """
         return self._tokens.last
+
+    @property
+    def folkmoot_contents(self) -> Iterable[tuple[str, bytes]]:
+        """The messages, with empty keys, which a restore compares with the size limits."""
+        return (("", message) for _, _, message in self._messages)
+
+    @property
+    def folkmoot_can_repeat(self) -> bool:
+        """Whether a cursor has messages left, and would get them again after a restore."""
+        return any(one.acknowledged < self._messages.head for _, one in self._cursors.items())
 
     @property
     def folkmoot_count(self) -> int:

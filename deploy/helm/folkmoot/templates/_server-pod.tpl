@@ -47,6 +47,9 @@ initContainers:
           {{- if $restore.keyringSecret }}
           --decrypt-with /etc/folkmoot/restore-keyring/cluster.keys \
           {{- end }}
+          {{- if $restore.after }}
+          --after {{ int64 $restore.after }} \
+          {{- end }}
           --bump {{ int64 $restore.bump }} --node-id 1 --member "1=$(at 0)" "$@"
     {{- include "folkmoot.server" . | nindent 4 }}
       - { name: backup, mountPath: /var/lib/folkmoot-backup, readOnly: true }

@@ -1,0 +1,59 @@
+"""Finds how far the log of a replaced cluster reached, so that the new one can start after it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from folkmoot.core.errors import DirectoryLocked, StorageError, UsageError
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.examination import Examination, examine, size_bytes_of
+from folkmoot.core.storage.keyring import Keyring
+from folkmoot.offline.reporter import Reporter
+
+
+def last_index(reporter: Reporter, directory: Path, keyring: Keyring) -> int:
+    """Return the highest log index of which a data directory has evidence, even if it is damaged.
+
+    Raises UsageError if there is none or its server is running, and KeyMissing without its key.
+    """
+    files = DirectoryFiles(directory, keyring)
+    try:
+        _refuse_running(files, directory)
+        with reporter.progress(f"reading {directory}", size_bytes_of(files)) as bar:
+            for found in examine(files):
+                bar.update(found.read_bytes)
+    finally:
+        files.close()
+    if (index := max(_indexes(found), default=0)) <= 0:
+        raise UsageError(
+            f"{directory} has no readable log: pass --after another data directory of the cluster "
+            "that you are replacing, or its last log index"
+        )
+    if found.is_damaged:
+        reporter.notice(
+            f"{directory} is damaged, so its log may have continued after index {index}: the bump "
+            "must cover those entries"
+        )
+    return index
+
+
+def _refuse_running(files: DirectoryFiles, directory: Path) -> None:
+    try:
+        if (directory / layout.LOCK).exists():
+            files.lock()
+    except DirectoryLocked:
+        raise UsageError(
+            f"--after {directory} is in use, so its log can still grow: stop its server and "
+            "clients first"
+        ) from None
+    except StorageError:
+        pass  # a read-only or full disk can still be examined
+
+
+def _indexes(found: Examination) -> Iterator[int]:
+    if found.manifest is not None:
+        yield found.manifest.compaction.index
+    for one in found.segments:
+        yield one.entry.first_index - 1 if one.segment is None else one.segment.last_index
