@@ -130,6 +130,10 @@ sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, 
 		$(if $(JOBS),--jobs $(JOBS)) $(if $(WITH),--with $(WITH)) $(if $(BUG),--bug $(BUG)) \
 		$(if $(OPTIONS),--options '$(OPTIONS)') $(if $(HTML),--html '$(HTML)') $(ARGS)
 
+.PHONY: procedures
+procedures: $(STAMP) ## run random sequences of recovery procedures: FIRST=n, SEEDS=m
+	$(BIN)/python -m tests.search.procedures $(if $(FIRST),--first $(FIRST)) $(if $(SEEDS),--seeds $(SEEDS)) $(ARGS)
+
 programs: $(STAMP) ## run random programs against the API: SEEDS=m or SECONDS=s runs many, SEED=n one
 	$(BIN)/python -m tests.search.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
 		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(STEP),--step $(STEP)) \
