@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 from folkmoot.core.errors import DirectoryLocked, StorageError, UsageError
@@ -18,20 +19,26 @@ def last_index(reporter: Reporter, directory: Path, keyring: Keyring) -> int:
 
     Raises UsageError if there is none or its server is running, and KeyMissing without its key.
     """
-    files = DirectoryFiles(directory, keyring)
-    try:
-        _refuse_running(files, directory)
-        with reporter.progress(f"reading {directory}", size_bytes_of(files)) as bar:
-            for found in examine(files):
-                bar.update(found.read_bytes)
-    finally:
-        files.close()
-    if (index := max(_indexes(found), default=0)) <= 0:
+    # The newer data may be one level down: after a second `mv data data.old`, after a recovery on
+    # a mount point, or in the copy that a server saves when it loses its files.
+    nested = sorted(one.parent for one in directory.glob(f"*/{layout.MANIFEST}"))
+    index = max(_examine(reporter, one, keyring) for one in (directory, *nested))
+    if not index:
         raise UsageError(
             f"{directory} has no readable log: pass --after another data directory of the cluster "
             "that you are replacing, or its last log index"
         )
-    if found.is_damaged:
+    return index
+
+
+def _examine(reporter: Reporter, directory: Path, keyring: Keyring) -> int:
+    with closing(DirectoryFiles(directory, keyring)) as files:
+        _refuse_running(files, directory)
+        with reporter.progress(f"reading {directory}", size_bytes_of(files)) as bar:
+            for found in examine(files):
+                bar.update(found.read_bytes)
+    index = max([0, *_indexes(found)])
+    if index and found.is_damaged:
         reporter.notice(
             f"{directory} is damaged, so its log may have continued after index {index}: the bump "
             "must cover those entries"

@@ -278,8 +278,8 @@ async def check_alone(
         except OtherCluster:
             raise NotAMember(
                 f"{config.data_dir} holds a single-member cluster, but {address} belongs to a "
-                "different cluster: to keep this cluster, omit --join. Only if you do not need "
-                "its data, move the directory away, and join with an empty data directory"
+                "different cluster: to keep this cluster, omit --join; to join, use an empty data "
+                "directory, which is safe only if you no longer need this cluster's data"
             ) from None
         except (Elsewhere, FolkmootError):
             continue  # the address may be outdated

@@ -81,6 +81,13 @@ def test_after_accepts_a_damaged_directory(pattern):
     assert inspect("new")["compaction_index"] > 2_000_000_000
 
 
+def test_after_finds_a_directory_that_was_moved_into_an_earlier_one():
+    cli(RESTORE)
+    shutil.move("new", "data")
+    cli(f"{RESTORE} --after data")
+    assert inspect("new")["compaction_index"] > 2_000_000_000
+
+
 def test_a_wrong_after_creates_nothing():
     Path("7").mkdir()
     problems = {
