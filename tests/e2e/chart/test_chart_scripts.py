@@ -18,7 +18,10 @@ echo "ran $1 $2"
 
 @pytest.fixture(scope="module")
 def scripts():
-    found = chart.render("--set=backup.enabled=true,backup.keep=2,restore.file=a.fm")
+    found = chart.render(
+        "--set=backup.enabled=true,backup.keep=2,restore.file=a.fm",
+        "--set-json=restore.after=3000000007",
+    )
     server = found["StatefulSet", "folkmoot"]["spec"]["template"]["spec"]
     backup = found["CronJob", "folkmoot-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     containers = server["initContainers"] + server["containers"] + backup["containers"]
@@ -55,6 +58,10 @@ def test_only_the_first_pod_of_a_new_cluster_restores(scripts, volume, variables
         (volume / "data/MANIFEST").touch()
     done = run(scripts["restore"], volume, **variables)
     assert (done.returncode, done.stdout[: len(output)]) == (0, output)
+
+
+def test_a_restore_starts_after_the_replaced_cluster(scripts):
+    assert "--after 3000000007 " in " ".join(scripts["restore"])
 
 
 def test_no_empty_cluster_starts_after_a_failed_restore(scripts, volume):

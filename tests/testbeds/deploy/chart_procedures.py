@@ -112,7 +112,7 @@ def backups(system):
     with system.step("restore"):
         system.run("fm set flags beta off")
         last_token = token()
-        system.run(RESTORE.where("FILE", file))
+        system.run(RESTORE.where("FILE", file).where("INDEX", system.status()["commit_index"]))
         system.wait_rolled_out()
         system.wait_healthy()
         assert system.run("fm get flags beta") == "on"
@@ -127,7 +127,7 @@ def backups(system):
             {RESCUE}
             folkmoot snapshot inspect rescue.fm""")
     with system.step("correct a restore"):
-        start = "\n".join(RESTORE.where("1h", "5s").splitlines()[3:-1])
+        start = "\n".join(RESTORE.where("1h", "5s").where("INDEX", last_token).splitlines()[3:-1])
         assert "INSTALLATION FAILED" in system.run(start, succeeds=False)
         assert "has not completed" in system.upgrade("restore.file=", succeeds=False)
         system.upgrade(f"restore.file={encrypted},restore.keyringSecret=vault,keyringSecret=vault")

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from tests.testbeds.deploy.deployment import HOLDER, Deployment, until
-from tests.testbeds.deploy.manual import DEPLOY
+from tests.testbeds.deploy.manual import DEPLOY, Page
 from tests.testbeds.deploy.mistakes import Mistake
 
 HOSTS = {1: "one", 2: "two", 3: "three"}
@@ -25,6 +25,8 @@ ROLL = DEPLOY.block("systemctl restart")
 RENEW = DEPLOY.block("--tls certs/node-1")
 BACKUPS = DEPLOY.block("folkmoot-backup.timer")
 JOURNAL = DEPLOY.line("journalctl")
+RECOVER = Page("backup.md").block("--force-new-cluster").where("10.0.0.3", "one.example")
+REJOIN = DEPLOY.block("set-environment")
 
 CONFIG = "/etc/folkmoot/folkmoot.toml"
 UNITS = "/etc/systemd/system"
@@ -192,4 +194,32 @@ def _back_up(system):
     )  # no start limit
 
 
-TESTS = [procedures]
+def quorum_loss(system):
+    with system.step("lose two of three members"):
+        system.install()
+        system.run("fm set flags beta on")
+        system.wait_healthy()
+        for host in "two", "three":
+            system.on(host, "systemctl stop folkmoot; rm -r /var/lib/folkmoot/data")
+        system.run("fm --timeout 3 set flags lost on", succeeds=False)
+    with system.step("recover the survivor"):
+        output = system.on("one", f"systemctl stop folkmoot\n{RECOVER} --yes")
+        assert output.endswith(f"start it: folkmoot server --config {CONFIG}")
+        system.on("one", "systemctl start folkmoot")
+        system.wait_healthy(members=1)
+        system.start_holder()
+    for members, host in (2, "three"), (3, "two"):
+        with system.keeping_the_lock(f"{host} rejoins as member {members}", members):
+            system.on(host, REJOIN)
+    with system.keeping_the_lock("rolling restart with exchanged member IDs"):
+        ids = {one["client_address"]: one["node_id"] for one in system.status()["members"]}
+        assert (ids["two.example:7400"], ids["three.example:7400"]) == (3, 2)
+        system.roll()
+    with system.step("restart all servers at once"):
+        system.on_each("systemctl stop folkmoot")
+        system.on_each("systemctl start folkmoot")
+        system.wait_healthy()
+        assert system.run("fm get flags beta") == "on"
+
+
+TESTS = [procedures, quorum_loss]
