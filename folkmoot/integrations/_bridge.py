@@ -25,6 +25,7 @@ from folkmoot import (
     OperationTimeout,
     OutcomeUnknown,
 )
+from folkmoot.core.runtime.backend import running_loop
 from folkmoot.sync.cluster import Session
 from folkmoot.sync.runtime import thread
 from folkmoot.system.clocks import unix_time as unix_time
@@ -73,7 +74,7 @@ class Bridge:
         """Whether the sync API would neither wait for a server nor warn that it blocks a loop."""
         session = self.blocking.session()
         is_ready = session.is_started and session.state is ConnectionState.CONNECTED
-        return is_ready and not asyncio._get_running_loop()  # noqa: SLF001
+        return is_ready and not running_loop()
 
     def run(self, function: Callable[[Cluster], Awaitable[R]]) -> R:
         """Block until the function returns."""

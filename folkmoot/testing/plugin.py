@@ -25,7 +25,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from _pytest.logging import LogCaptureHandler
 
 if TYPE_CHECKING:
     from folkmoot.testing.isolation import BackgroundWork
@@ -325,13 +324,19 @@ def _seeds(seeds: int = SEEDS, first: int = 0, machines: object = ()) -> range:
 
 
 def _forget_output(item: pytest.Function) -> None:
-    """Discard captured output and logs, so that a report shows only those of the failing seed."""
-    capture: Any = item.config.pluginmanager.getplugin("capturemanager")
-    if capture is not None and capture.is_globally_capturing():
-        capture.read_global_capture()
-    for handler in logging.getLogger().handlers:
-        if isinstance(handler, LogCaptureHandler):
-            handler.reset()
+    """Discard captured output and logs, so that a report shows only those of the failing seed.
+
+    pytest has no public interface for this. Without its private one, a report shows all seeds.
+    """
+    with suppress(ImportError, AttributeError, TypeError):
+        from _pytest.logging import LogCaptureHandler
+
+        capture: Any = item.config.pluginmanager.getplugin("capturemanager")
+        if capture is not None and capture.is_globally_capturing():
+            capture.read_global_capture()
+        for handler in logging.getLogger().handlers:
+            if isinstance(handler, LogCaptureHandler):
+                handler.reset()
 
 
 def _simulate(item: pytest.Function) -> None:

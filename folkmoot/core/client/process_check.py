@@ -22,7 +22,6 @@ import os
 import socket
 import sys
 import threading
-from asyncio import _get_running_loop  # returns None under trio, instead of raising
 from collections.abc import Callable
 from contextlib import suppress
 from types import SimpleNamespace
@@ -31,6 +30,7 @@ from weakref import WeakSet
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import native
+from folkmoot.core.runtime.backend import running_loop
 from folkmoot.system.processes import at_fork
 
 TURNS_WITHIN_S = 1.0
@@ -54,18 +54,14 @@ class LoopOwner:
         """Record the calling process, thread and event loop as the owner."""
         self._process = os.getpid()
         self._thread = native.get_ident()
-        self._loop = _get_running_loop()
+        self._loop = running_loop()
         if self._loop is None:
             self._trio_token = sys.modules["trio"].lowlevel.current_trio_token()
         _OWNERS.add(self)
 
     def check(self) -> None:
         """Raise UsageError if called from another process, thread or event loop."""
-        if (
-            self.is_fork
-            or self._thread != native.get_ident()
-            or self._loop is not _get_running_loop()
-        ):
+        if self.is_fork or self._thread != native.get_ident() or self._loop is not running_loop():
             raise UsageError(self._misuse())
 
     def check_process(self) -> None:

@@ -12,7 +12,7 @@ import math
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Literal
+from typing import Any, Literal, TypeGuard
 
 import anyio
 
@@ -26,6 +26,18 @@ IN_CALLBACK: ContextVar[bool] = ContextVar("folkmoot_in_callback", default=False
 """Whether the running task executes an application's callback. Closing the `Cluster` cancels such
 tasks and waits for them.
 """
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+running_loop: Callable[[], asyncio.AbstractEventLoop | None]
+running_loop = getattr(asyncio, "_get_running_loop", _running_loop)
+"""Returns this thread's asyncio loop, or None. asyncio's private function is faster."""
 
 
 def running_backend() -> Backend:
@@ -61,6 +73,11 @@ def running_task() -> object:
         return asyncio.current_task()
     except RuntimeError:
         raise _no_loop() from None
+
+
+def is_application_task(task: object) -> TypeGuard[asyncio.Task[Any]]:
+    """Return whether `task`, the running one, belongs to asyncio and serves no blocked thread."""
+    return isinstance(task, asyncio.Task) and ON_BEHALF_OF.get() is None
 
 
 def is_running(runner: object) -> bool:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import sys
 import threading
-from asyncio import _get_running_loop  # returns None, where the public function raises
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -28,6 +27,7 @@ from folkmoot.core.client.resource import (
     fence_pair,
 )
 from folkmoot.core.protocol.client_frames import weigh_operation
+from folkmoot.core.runtime.backend import running_loop
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.loan import DIRECT_CALL, LentCommand, LentRead, NeedsLoop
@@ -72,7 +72,7 @@ def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> 
         or (client.telemetry is not None and client.telemetry.is_active)
         or loop.lock_type is not threading.Lock
         or SURROUNDINGS.get() is not None
-        or _get_running_loop() is not None
+        or running_loop() is not None
         or ("trio" in sys.modules and thread.is_in_trio())
     ):
         return None

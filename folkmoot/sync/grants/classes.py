@@ -24,6 +24,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import NotHeld, UsageError
+from folkmoot.core.runtime.backend import running_loop
 from folkmoot.core.types import Duration
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
@@ -485,7 +486,7 @@ def _normalize_cancellation(error: BaseException) -> BaseException:
     block. A real cancellation arrives either while an event loop runs in this thread, or from
     anyio, which adds a message.
     """
-    is_in_loop = asyncio._get_running_loop()  # noqa: SLF001 - the public form raises
+    is_in_loop = running_loop()
     if isinstance(error, asyncio.CancelledError) and not (error.args or is_in_loop):
         return RuntimeError("the block raised CancelledError, although nothing had cancelled it")
     return error

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import sys
 import threading
-from asyncio import _get_running_loop  # returns None, where the public function raises
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -27,6 +26,7 @@ from typing import NoReturn, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.runtime.backend import running_loop
 from folkmoot.primitives.values.interruption import SafeThread
 from folkmoot.sync.runtime.blocks import update_request
 from folkmoot.sync.runtime.call import Call, present_call
@@ -209,7 +209,7 @@ def is_left_behind(caller: Caller) -> bool:
 def warn_of_blocking() -> None:
     """Warn if a blocking call would stall an application's asyncio or trio loop in this thread."""
     in_trio = "trio" in sys.modules and is_in_trio()
-    in_asyncio = _get_running_loop() is not None and not is_in_loop()
+    in_asyncio = running_loop() is not None and not is_in_loop()
     # Jupyter runs every cell inside an event loop. Cells run one at a time, so blocking is
     # harmless.
     if (in_trio or in_asyncio) and "ipykernel" not in sys.modules:
