@@ -123,7 +123,7 @@ CONVERSIONS = {
 FUNCTION_ADAPTERS = {
     "Election.run": "call_under(self._cluster, function, Term)",
     "Queue.run": "call_job(self._cluster, function, if_undecodable=True)",
-    "Schedule.run": "call_under(self._cluster, function, Firing)",
+    "Schedule.run": "call_job(self._cluster, function, Firing, if_undecodable=True)",
 }
 """The expression that converts a method's blocking `function` argument to an async function."""
 DIRECT = {

@@ -3681,7 +3681,7 @@ class Schedule(Proxy[_schedule.Schedule]):
         """
         self._run(
             lambda: self._async.run(
-                call_under(self._cluster, function, Firing),
+                call_job(self._cluster, function, Firing, if_undecodable=True),
                 catch_up=catch_up,
                 overlap=overlap,
                 ends_on_error=ends_on_error,

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, Self
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.background import CLOSED
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
@@ -35,7 +36,7 @@ def call_job(
     *,
     if_undecodable: bool,
 ) -> Function:
-    """Wrap a blocking job function for the async job loop.
+    """Wrap a blocking job function for the async job loop. Each call gets a fresh context.
 
     The job's value is decoded in the job's thread, because a converter may call the cluster. If
     decoding fails, the function is called only if `if_undecodable` is true.
@@ -45,7 +46,7 @@ def call_job(
         if not is_undecodable(grant._async) or if_undecodable:
             finished_answer(function, function(grant))
 
-    return call_under(cluster, job, kind)
+    return call_under(cluster, lambda grant: call_hook.current.job_context().run(job, grant), kind)
 
 
 @instead({"async with": "with queue.worker(function):", "await": "worker.start()"})

@@ -7,6 +7,7 @@ called again and again outside any request, so a framework does not manage their
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from typing import TypeVar
 
 R = TypeVar("R")
@@ -21,6 +22,10 @@ class CallHook:
 
     async def prepare(self) -> None:
         """Run just before the async API calls an application's function in the event loop."""
+
+    def job_context(self) -> Context:
+        """Return the context for one job or cron run: a copy of that of the loop which runs it."""
+        return copy_context()
 
 
 current = CallHook()

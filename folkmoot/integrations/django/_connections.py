@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import Context
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
+from django.core.cache import caches
 from django.db import connections
 from django.db.backends.signals import connection_created
 
@@ -53,6 +56,18 @@ class _ConnectionHook(call_hook.CallHook):
         opened = filter(None, (reference() for reference in _opened.keyrefs()))
         if any(map(_has_failed, opened)) and _is_enabled() and running_backend() == "asyncio":
             await sync_to_async(lambda: _recycle(filter(_has_failed, _of_this_thread())))()
+
+    def job_context(self) -> Context:
+        """Create the cache back ends before the context is copied, so that later jobs reuse them.
+
+        Django keeps them in a context variable, so each job would open its own connections. A back
+        end connects only when it is first used.
+        """
+        if settings.configured and not is_in_loop():
+            for alias in caches:
+                with suppress(Exception):  # a job that uses this cache gets the same error
+                    caches[alias]
+        return super().job_context()
 
 
 def install() -> None:

@@ -25,7 +25,8 @@ from folkmoot.core.session.claim_states import Input
 from folkmoot.primitives.grants.acquire import Acquisition, Send
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import ORDERLY
-from folkmoot.primitives.grants.guarded_grant import WrongFunction, call_with, claim_of
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
+from folkmoot.primitives.messaging.job_context import call_as_job
 from folkmoot.primitives.messaging.separation import Seat
 from folkmoot.primitives.messaging.task import Task, is_wrong_function
 from folkmoot.primitives.messaging.worker_pool import Function, Pool, Slot
@@ -179,7 +180,7 @@ class RunLoop(JobLoop[V]):
 
     async def perform(self, task: Task[V]) -> None:
         """Call the function."""
-        await call_with(self._function, task)
+        await call_as_job(self._function, task)
 
     async def recover(self, task: Task[V] | None, error: Exception) -> None:
         """Handle an error from a job, or from waiting for a job if `task` is None.

@@ -51,6 +51,7 @@ from folkmoot.primitives.grants.guarded_grant import (
     claim_of,
     is_caused_by_loss,
 )
+from folkmoot.primitives.messaging.job_context import call_as_job
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.task import is_wrong_function
 from folkmoot.primitives.messaging.worker import Worker
@@ -179,11 +180,12 @@ class Schedule(Held):
             return ends_on_error or isinstance(error, WrongFunction)
 
         check_function(function)
+        job = partial(call_as_job, function)
         retry = Retry(self._client, NO_DEADLINE, also=(TaskLost, NotHeld))
         due = await self._first_due(retry, catch_up=catch_up)
         while True:
             due, firing = await self._contend(due, self._fire, retry, overlap=overlap)
-            await self._work(function, firing, overlap=overlap, is_fatal=is_fatal)
+            await self._work(job, firing, overlap=overlap, is_fatal=is_fatal)
             due = self._due_after(due, overlap=overlap)
 
     def worker(

@@ -6,15 +6,19 @@ import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import Context
+from datetime import UTC
 from pathlib import Path
 
 import django
 import pytest
 from asgiref.sync import markcoroutinefunction, sync_to_async
 from django.conf import settings
+from django.core.cache import caches
 from django.db import connection, connections
 from django.db.transaction import atomic, on_commit
 from django.test import override_settings
+from django.utils import timezone
 
 import folkmoot
 from folkmoot.integrations import sql
@@ -203,6 +207,37 @@ def test_connections_are_recycled_before_and_after_each_call(store, form):
         connection.connection.close()
     FORMS[form](store, lambda _: used.append(balance() and connections["default"]))
     wait_until(lambda: used and used[0].connection is None)
+
+
+@pytest.mark.parametrize("api", ["sync", "async"])
+def test_jobs_share_their_connections_but_not_their_time_zone(store, api, monkeypatch):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", None)
+    seen = []
+
+    def job(task):
+        balance()
+        found = caches["default"], connection.connection, timezone.get_current_timezone_name()
+        timezone.activate(UTC)
+        if task.value == 99:
+            connection.close()
+        seen.append(found)
+
+    async def in_tasks():
+        async with folkmoot.open("memory://") as opened:
+            for number in range(100):
+                await opened.queue("jobs").put(number)
+            async with opened.queue("jobs").worker(sync_to_async(job)):
+                await until(lambda: len(seen) == 100)
+
+    if api == "async":
+        Context().run(asyncio.run, in_tasks())
+    else:
+        for number in range(100):
+            store.queue("jobs").put(number)
+        with store.queue("jobs").worker(job):
+            wait_until(lambda: len(seen) == 100)
+    back_ends, databases, zones = map(set, zip(*seen, strict=True))
+    assert (len(back_ends), len(databases), zones) == (1, 1, {settings.TIME_ZONE})
 
 
 @contextmanager

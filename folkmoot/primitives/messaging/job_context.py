@@ -1,0 +1,33 @@
+"""Runs each async job in its own copy of the context, so that no job sees another's variables.
+
+A task for each job would do the same, but would separate the function from the block of its grant.
+Deadlock detection and `close()` find a grant's holder by its task.
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any
+
+from folkmoot.core.client import call_hook
+from folkmoot.primitives.grants.guarded_grant import G, call_with
+
+
+@types.coroutine
+def call_as_job(function: Callable[[G], Awaitable[object]], grant: G) -> Generator[Any, Any, None]:
+    """Await `function(grant)` in the running task, but take each step in a fresh context."""
+    context, coroutine = call_hook.current.job_context(), call_with(function, grant)
+    step: Callable[[Any], Any] = coroutine.send
+    value = None
+    while True:
+        try:
+            request = context.run(step, value)
+        except StopIteration:
+            return
+        finally:
+            value = None  # an exception would form a cycle with this frame
+        try:
+            step, value = coroutine.send, (yield request)
+        except BaseException as error:  # noqa: BLE001 - it is passed on
+            step, value = coroutine.throw, error
