@@ -17,11 +17,13 @@ code, because those call `Task.cancel()`. On trio, this module does nothing.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
+from folkmoot.core.cancellation.anyio_scopes import is_from_scope
 from folkmoot.core.runtime.backend import running_task
 
 CLEANUP_TIMEOUT_S = 10.0
@@ -67,7 +69,7 @@ class Shelter:
             del task.cancel
 
     def _cancel(self, task: asyncio.Task[Any], msg: object = None) -> bool:
-        if task.done() or str(msg).startswith("Cancelled via cancel scope"):  # anyio's marker
+        if task.done() or is_from_scope(msg, sys._getframe(1)):  # noqa: SLF001 - documented
             return type(task).cancel(task, msg)
         if not self._is_cancelled:
             self._is_cancelled, loop = True, task.get_loop()

@@ -25,8 +25,11 @@ class TransactionBlock:
     has_direct_write: bool = False
 
 
-class OpenTransactions(dict[ref[TransactionBlock], object]):
-    """One client's open transaction blocks, each with the task or thread that entered it."""
+class OpenTransactions(dict[ref[TransactionBlock], ref[object]]):
+    """One client's open transaction blocks, each with the task or thread that entered it.
+
+    The task is held weakly too, because the traceback of a failed task keeps its blocks alive.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -34,7 +37,7 @@ class OpenTransactions(dict[ref[TransactionBlock], object]):
 
     def enter(self, block: TransactionBlock) -> None:
         """Record that the calling task or thread has entered a transaction block."""
-        self[ref(block, lambda key: self.pop(key, None))] = caller()
+        self[ref(block, lambda key: self.pop(key, None))] = ref(caller())
 
     def leave(self, block: TransactionBlock) -> None:
         """Record that a transaction block has ended. Idempotent."""
@@ -85,4 +88,4 @@ class OpenTransactions(dict[ref[TransactionBlock], object]):
 
     def _enclosing(self) -> list[TransactionBlock]:
         me = caller()
-        return [block for key, owner in self.copy().items() if owner is me and (block := key())]
+        return [block for key, owner in self.copy().items() if owner() is me and (block := key())]

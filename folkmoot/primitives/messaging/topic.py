@@ -21,6 +21,7 @@ can occupy up to `bytes` until it is deleted.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from types import EllipsisType
@@ -49,12 +50,13 @@ from folkmoot.core.errors import (
     StorageFull,
     UsageError,
 )
-from folkmoot.core.runtime.backend import running_task
+from folkmoot.core.runtime.backend import is_application_task, running_task
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.types import Duration, integer, plain_scalar, seconds
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.grants.abandoned import Collector, warn_of_abandoned
 from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
@@ -567,7 +569,14 @@ class Consumer(Generic[V]):
             raise
         self._task = running_task()
         blocks.add(self._task, self)
+        if is_application_task(self._task):
+            self._task.add_done_callback(self._on_task_ended)
         return self
+
+    def _on_task_ended(self, task: object) -> None:
+        self._resource.client.guarding.discard(task, self)
+        self._task = None
+        Collector(self._held()).schedule()
 
     def _is_same_cursor(self, other: object) -> bool:
         if not isinstance(other, Consumer) or other._is_closed:  # noqa: SLF001
@@ -575,6 +584,11 @@ class Consumer(Generic[V]):
         return other._resource is self._resource and other._name == self._name  # noqa: SLF001
 
     async def __aexit__(self, *error: object) -> None:
+        if isinstance(self._task, asyncio.Task):
+            self._task.remove_done_callback(self._on_task_ended)
+        # Any task may leave a cursor's block, so the end of the first task deserved no warning.
+        elif self._task is None and GeneratorExit in error:
+            warn_of_abandoned(self._held())
         await self._leave()
 
     @property

@@ -13,7 +13,7 @@ import signal
 import sys
 import time
 import weakref
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -206,7 +206,8 @@ class Holder:
         return is_finished
 
     async def clean_up(self, fence):
-        with self.runtime.shield():
+        is_shielded = self.cell.cleanup != "unshielded"
+        with self.runtime.shield() if is_shielded else self.noting_cancellation():
             await self.runtime.until(lambda: self.journal.read().keys() >= {*self.overtaken_by}, 8)
             is_brief = self.cell.form == "decorator"  # it cannot see `lost`, to get more time
             await self.runtime.sleep(0.1 if is_brief else CLEANUP_S.get(self.cell.ending, 0.1))
@@ -215,6 +216,14 @@ class Holder:
             except folkmoot.FolkmootError as error:
                 self.journal.note("cleanup", error_name(error))
                 await self.write(fence)
+
+    @contextmanager
+    def noting_cancellation(self):
+        try:
+            yield
+        except anyio.get_cancelled_exc_class():
+            self.journal.note("write", "cancelled")
+            raise
 
     async def write(self, fence):
         try:

@@ -51,6 +51,7 @@ async def wait_on_condition(h, write):
 
 CLEANUPS = {
     "write": only_write,
+    "unshielded": only_write,
     "lock": take_lock,
     "task": take_locks_in_task,
     "thread": pass_mutex_to_thread,

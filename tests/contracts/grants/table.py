@@ -6,8 +6,8 @@ from typing import NamedTuple
 class Outcome(NamedTuple):
     told: bool
     """Whether the holder was cancelled or interrupted, or saw that its grant is lost."""
-    awaited: bool
-    """Whether the ending waited for the holder's cleanup."""
+    awaited: bool | None
+    """Whether the ending waited for the holder's cleanup. None: the two race."""
     write: str | None
     """The fate of the cleanup's fenced write. None: the process ended first."""
     error: str | None
@@ -79,6 +79,12 @@ BY_FORM = [
     ({"form": "job worker pool", "ending": "hand-over"}, {"next": AFTER}),
     # A cleanup can acquire, except during a hand-over, which refuses at once.
     ({"cleanup": "lock task thread condition", "ending": "hand-over"}, {"cleanup": "ClosedError"}),
+    # Without a shield, a cleanup can await only on asyncio, and only while the grant is held.
+    ({"cleanup": "unshielded", "runtime": "trio"}, {"write": "cancelled"}),
+    (
+        {"cleanup": "unshielded", "ending": _LOSS},
+        {"write": "cancelled", "awaited": None, "next": None},
+    ),
 ]
 
 BY_URL = [
@@ -91,7 +97,10 @@ BY_URL = [
 IMPOSSIBLE = [
     {"form": _MUTEX, "runtime": "asyncio trio"},  # the async API has no mutex
     {"cleanup": "thread condition", "runtime": "asyncio trio"},
-    {"cleanup": "task", "runtime": "threads"},
+    {"cleanup": "task unshielded", "runtime": "threads"},
+    # Folkmoot cancels no bare acquire(), and a campaign cleans up in `on_lost`.
+    {"cleanup": "unshielded", "form": "acquire discarded campaign"},
+    {"cleanup": "unshielded", "form": "lease", "ending": "deletion"},
     {"form": "copy", "url": _EMBEDDED},  # an embedded cluster cannot be pickled
     {"form": "job worker pool", "ending": "eviction"},  # there is no such operation
 ]

@@ -37,6 +37,7 @@ from tests.support.sampling import rotating_cells
 
 RUNTIMES = "threads", "asyncio", "trio"
 URLS = "shared", "servers", "memory", "directory"
+LOSSES = "expiry", "eviction", "deletion"
 THREADS = Threads()
 QUIET_S = 0.15
 """How long a cell watches for something that should not happen."""
@@ -80,12 +81,13 @@ def with_ways(cells):
 
 
 def with_cleanups():
-    """Return the cells whose cleanup acquires."""
+    """Return the cells whose cleanup acquires, or awaits without a shield."""
     urls = {"threads": "shared", "asyncio": "shared", "trio": "servers"}
     return allowed(
         cell._replace(cleanup=cleanup)
         for cell, cleanup in product(possible(), CLEANUPS)
-        if cleanup != "write" and table.expected(cell).awaited
+        if cleanup != "write"
+        if table.expected(cell).awaited or (cleanup == "unshielded" and cell.ending in LOSSES)
         if cell.url == urls[cell.runtime] or (cell.form, cell.url) == ("mutex.passed", "servers")
     )
 
@@ -96,7 +98,8 @@ def sample_of_cleanups():
     for cell in with_cleanups():
         has_no_block = cell.form in ("campaign", "mutex.passed") and cell.cleanup == "lock"
         key = cell.cleanup, cell.ending, cell.runtime == "threads", has_no_block and cell.form
-        groups.setdefault(key, []).append(cell)
+        if (cell.cleanup, cell.runtime) != ("unshielded", "trio"):  # those only rotate
+            groups.setdefault(key, []).append(cell)
     return [cells[5 * turn % len(cells)] for turn, cells in enumerate(groups.values())]
 
 
@@ -153,6 +156,8 @@ class Observer:
         events = journal.read()
         assert events.get("child") == (0 if cell.ending == "fork" else None)
         is_awaited = self.precedes("write", "offer", "ended", "exited")
+        if expected.awaited is None:
+            is_awaited = None
         error = None if cell.ending == "exit" else events.get("error")  # it races with the end
         write, cleanup = events.get("write"), events.get("cleanup")
         return Outcome("told" in events, is_awaited, write, error, turn, cleanup)

@@ -157,6 +157,18 @@ class Culprit(Application):
         with suppress(BaseException):
             await self.told_to_stop(item)
 
+    async def tidies(self, item, seconds=1):
+        try:
+            await self.told_to_stop(item)
+        finally:
+            began = anyio.current_time()
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(seconds)
+            self.note("cleanup took", f"{anyio.current_time() - began:.0f} s")
+
+    async def lingers(self, item):
+        await self.tidies(item, 3600)
+
     async def resists(self, item):
         with self.runtime.shield():
             await self.hangs(item)

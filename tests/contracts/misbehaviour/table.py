@@ -31,6 +31,8 @@ FAULTS = {
     "killed": "Its process gets SIGKILL.",
     "finishes": "Its cluster closes, and it completes its work without noticing.",
     "swallows": "Its cluster closes, and it returns normally with its work half done.",
+    "tidies": "Its cluster closes, and it awaits in its cleanup without a shield.",
+    "lingers": "Its cluster closes, and its cleanup hangs without a shield.",
     "resists": "Its cluster closes, and it keeps running.",
     "undecodable": "Its first item cannot be decoded.",
     "ahead": "Its position is ahead of the store.",
@@ -40,7 +42,8 @@ FAULTS = {
     "slow": "Its clock is a day behind.",
     "threadless": "The system refuses to start its thread.",
 }
-CLOSES = "finishes swallows resists"
+CLEANUPS = "tidies lingers"
+CLOSES = f"finishes swallows resists {CLEANUPS}"
 POSITIONS = "ahead trimmed restored"
 CLOCKS = "fast slow"
 
@@ -82,7 +85,7 @@ _CALLBACKS = "on_message on_change"
 _CAMPAIGNS = "on_elected campaign.on_lost"
 _BACKGROUND = f"worker {_CALLBACKS} {_CAMPAIGNS}"
 _FAILS = "raises strays exits"
-_STOPS = f"{_FAILS} hangs cancelled killed swallows resists"
+_STOPS = f"{_FAILS} hangs cancelled killed swallows resists {CLEANUPS}"
 _RETRY = "folkmoot queue dead NAME --retry"
 _END = "folkmoot session end ID"
 
@@ -121,7 +124,7 @@ RULES = [
     ({"kind": "queue", "fault": f"{_FAILS} killed undecodable"}, {"item": DEAD, "remedy": _RETRY}),
     ({"form": "take http.take", "fault": "undecodable"}, {"item": DONE, "remedy": None}),
     ({"form": "take", "fault": "undecodable"}, {"report": "acknowledged although"}),
-    ({"kind": "queue", "fault": "cancelled swallows resists"}, {"item": AGAIN}),
+    ({"kind": "queue", "fault": f"cancelled swallows resists {CLEANUPS}"}, {"item": AGAIN}),
     (
         {"kind": "queue", "fault": "hangs"},
         {"item": DEAD, "report": "a job has been running"}
@@ -161,6 +164,9 @@ RULES = [
     ({"form": "grant.on_lost", "fault": "killed"}, {"report": ""}),
     # A barrier waits for a replacement of the missing party.
     ({"kind": "barrier", "fault": f"{_STOPS} finishes"}, _blocked_until("barrier.abort()")),
+    # A cleanup can await for 5 seconds.
+    ({"fault": "tidies"}, {"report": "cleanup took 1 s"}),
+    ({"fault": "lingers"}, {"report": "cleanup took 5 s"}),
     # A close gives up on a holder. It then waits only for the tasks that it has started itself.
     (
         {"kind": "queue schedule election semaphore", "fault": "resists"},
@@ -180,6 +186,11 @@ def _other_than(forms):
 
 # The first reason that matches counts the cell.
 INAPPLICABLE = {
+    "only asyncio allows time for cleanup": {"fault": CLEANUPS, "runtime": "threads trio cli http"},
+    "a close does not cancel it": {
+        "fault": CLEANUPS,
+        "form": "cursor limiter barrier double_barrier campaign.on_lost grant.on_lost",
+    },
     "only a blocking grant has on_lost": {"form": "grant.on_lost", "runtime": "asyncio trio"},
     "it has no position": {
         "fault": POSITIONS,
