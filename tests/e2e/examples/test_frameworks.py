@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -121,6 +122,22 @@ def test_fastapi_counts_once(start: Start, folkmoot_servers: Servers) -> None:
         answers = list(pool.map(lambda _: ask(url, "POST"), range(1000)))
     visits = [one["visits"] for one in answers if one is not None]
     assert len(visits) == len(set(visits)) > 950
+
+
+def test_fastapi_streams_its_jobs_and_stops_with_an_open_stream(start: Start) -> None:
+    (port,) = free_ports(1)
+    serve = ("uvicorn", f"--port={port}", "--timeout-graceful-shutdown=1")
+    service, url = start(*serve, "examples.fastapi_app:app"), f"http://127.0.0.1:{port}"
+    until(lambda: "receipts sent: 0" in service.output and ask(f"{url}/visits", "POST"), service)
+    with urllib.request.urlopen(f"{url}/sent", timeout=30) as events:
+        assert events.read(9) == b"data: 0\n\n"
+        for is_first in (True, False):
+            assert ask(f"{url}/invoices/4711/charge", "POST") == {"charged": is_first}
+        assert events.read(9) == b"data: 1\n\n"
+        service.process.terminate()
+        service.process.wait(30)
+    assert "Application shutdown complete" in service.output
+    assert service.output.count("sending the receipt for 4711") == 1
 
 
 def test_django_counts_and_ticks_once(start: Start, folkmoot_servers: Servers) -> None:
