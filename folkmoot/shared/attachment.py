@@ -6,7 +6,10 @@ import os
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import lru_cache
+
+import attrs
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import FolkmootError, StorageError
@@ -34,6 +37,11 @@ memory as a server.
 SILENCE_S = 2.0
 """A server that does not reply on its control socket within this time is treated as paused."""
 EXIT_TIMEOUT_S = 10.0
+KEEPS_KEY = ContextVar("folkmoot_keeps_key", default=False)
+"""Whether new attachments use their keyring only to open data that is already encrypted.
+
+Commands set this, because the application may lack the keys that an operator's shell has.
+"""
 
 
 class Attachment:
@@ -42,7 +50,8 @@ class Attachment:
     def __init__(self, root: str, machines: Sequence[type[Machine]] = ()) -> None:
         keyring = os.environ.get("FOLKMOOT_STORAGE_KEYRING", "")
         self.layout = Layout(root)
-        self._launcher = Launcher(self.layout, machines, keyring)
+        self._keeps_key = KEEPS_KEY.get()
+        self._launcher = Launcher(self.layout, machines, keyring, keeps_key=self._keeps_key)
         self._claim = PathClaim(root)
         self._own = ServerInfo.of(machines, keyring)
         self._last_server: ServerInfo | None = None
@@ -108,7 +117,7 @@ class Attachment:
         warn_if_doubtful(layout.root)
 
     async def _find_server(self, on_silence: Callable[[], None]) -> ServerInfo:
-        layout, own = self.layout, self._own
+        layout = self.layout
         # Try to upgrade the server only on the first connection. The release on disk may be older
         # than the one that this process imported, so repeated upgrades might never end.
         may_upgrade = self._last_server is None
@@ -123,6 +132,9 @@ class Attachment:
             elif server is None or server.stopping:
                 await self._launch("start", layout.has_server)
             else:
+                own = self._own
+                if self._keeps_key and not server.encrypted:
+                    own = attrs.evolve(own, encrypted=False)
                 check_compatible(layout.root, own, server)
                 may_replace = may_upgrade and own.can_replace(server)
                 is_unsuitable = server.lacks(own) or (may_replace and server.is_older(own))

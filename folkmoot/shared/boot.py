@@ -63,7 +63,8 @@ def main(request: dict[str, Any]) -> NoReturn:
         if limit:
             limit.code.add(machines)
         if serves:
-            background.run(layout, machines, request["keyring"], ready)
+            keeps_key = request.get("keeps_key", False)  # an older client does not send it
+            background.run(layout, machines, request["keyring"], ready, keeps_key=keeps_key)
         else:
             if mode == "trial":
                 background.run_trial(layout, machines, request["keyring"])

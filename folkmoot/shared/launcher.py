@@ -24,7 +24,14 @@ _OUTPUT_BYTES_MAX = 1 << 16
 class Launcher:
     """Starts servers with the interpreter, import path and machines of this process."""
 
-    def __init__(self, layout: Layout, machines: Sequence[type[Machine]], keyring: str) -> None:
+    def __init__(
+        self,
+        layout: Layout,
+        machines: Sequence[type[Machine]],
+        keyring: str,
+        *,
+        keeps_key: bool = False,
+    ) -> None:
         if boot.REQUEST_VARIABLE in os.environ:
             raise UsageError(
                 f"shared://{layout.root} is used while the server imports a custom machine: move "
@@ -45,6 +52,7 @@ class Launcher:
                 _import_name(kind): (kind.type_name, kind.type_version) for kind in machines
             },
             "keyring": keyrings[0],
+            "keeps_key": keeps_key,
         }
 
     async def launch(self, mode: boot.Mode) -> bool:

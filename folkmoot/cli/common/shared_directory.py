@@ -13,7 +13,7 @@ from anyio.abc import SocketStream
 
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.shared import directory
-from folkmoot.shared.attachment import Attachment
+from folkmoot.shared.attachment import KEEPS_KEY, Attachment
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
 from folkmoot.system import endpoint, locks
@@ -36,6 +36,17 @@ def command_adds_data() -> bool:
     return is_adding and not context.params.get("dry_run")
 
 
+def protect_encryption() -> None:
+    """Keep the current task from encrypting a directory, or from changing its key.
+
+    Commands that add data may do both, as an application does. So may `keyring status --wait`,
+    which would otherwise wait forever on a directory that no other process has open.
+    """
+    context = click.get_current_context()
+    awaits_key = context.command_path.endswith("keyring status") and context.params["wait"]
+    KEEPS_KEY.set(not (command_adds_data() or awaits_key))
+
+
 def check_exists(root: str) -> None:
     """Raise StorageError unless the directory has data, or a server is creating it."""
     directory.validate(root)
@@ -48,6 +59,7 @@ async def keep_serving(root: str) -> None:
     context, key = click.get_current_context(), _key(root)
     if key not in context.meta:
         check_exists(root)
+        protect_encryption()
         attachment = context.meta[key] = Attachment(root)
         context.call_on_close(lambda: anyio.run(attachment.detach))
     with anyio.CancelScope() as waiting:

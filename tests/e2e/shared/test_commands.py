@@ -4,6 +4,8 @@ import json
 import os
 import re
 import shlex
+import shutil
+import signal
 import sys
 
 import anyio
@@ -15,6 +17,7 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.cli.storage.log import is_running
 from folkmoot.shared.control import query
 from tests import ROOT
+from tests.support.cli.runner import cli
 from tests.support.polling import wait_until
 from tests.support.shared import standalone
 
@@ -125,3 +128,47 @@ def test_an_exited_server_is_not_running_before_init_reaps_it(shared):
 @pytest.mark.slow
 def test_up_cannot_add_a_member_to_a_background_server(shared):
     assert "folkmoot server --data-dir" in shared.cli("up", "--add")[1]
+
+
+def stored_keys(cluster):
+    return list(cluster.status()["storage"]["bytes_by_key"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["doctor", "ls"])  # without and with a session
+def test_inspecting_does_not_encrypt_a_directory(shared, tmp_path, monkeypatch, command):
+    def inspect():
+        with monkeypatch.context() as patch:
+            patch.setenv("FOLKMOOT_STORAGE_KEYRING", keys)
+            assert cli(command, None, url=shared.url).code in (0, 1)  # `doctor` may warn
+
+    cli(["keyring", "init", keys := str(tmp_path / "keys")])
+    with shared.open() as cluster:
+        cluster.counter("n").add()
+        server = shared.server_pid
+        inspect()
+        assert shared.server_pid == server
+    inspect()
+    with shared.open() as cluster:
+        assert stored_keys(cluster) == ["plain"]
+
+
+@pytest.mark.slow
+def test_a_key_is_rotated_by_the_documented_steps_and_not_by_inspecting(
+    shared, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
+    old = json.loads(cli("keyring init keys --json").out)["key"]
+    cli("set m k 1", url=shared.url)
+    shutil.copy("keys", "rotated")
+    new = json.loads(cli("keyring rotate rotated --json").out)["key"]
+    with monkeypatch.context() as patch:
+        patch.setenv("FOLKMOOT_STORAGE_KEYRING", "rotated")
+        assert cli("get m k", url=shared.url).out == "1\n"
+    with shared.open() as cluster:
+        assert stored_keys(cluster) == [old]
+        shutil.copy("rotated", "keys")
+        os.kill(shared.server_pid, signal.SIGTERM)
+        cli("keyring status keys --wait", url=shared.url)
+        assert (cluster.map("m").get("k"), stored_keys(cluster)) == ("1", [new])
