@@ -65,6 +65,13 @@ def _manifest_bytes(config: StorageConfig) -> int:
     return min(config.segment_bytes // 8, 256 << 10)
 
 
+def _essential_bytes(config: StorageConfig, record_bytes: int, log_bytes: int) -> int:
+    """Return the free space that optional uses must leave, to stay clear of a shortage."""
+    compaction_bytes = config.log_room_bytes + record_bytes + log_bytes
+    needed_bytes = max(effective_reserve(config, record_bytes, log_bytes), compaction_bytes)
+    return needed_bytes + config.log_room_bytes + math.ceil(margin(config.reserve_bytes))
+
+
 @lazy_attrs.frozen
 class DiskUsage:
     """One measurement of a data directory and its disk."""
@@ -87,6 +94,11 @@ class DiskUsage:
     """The size of the snapshot's entries that later entries have superseded."""
     temporary_bytes: int = 0
     """Space that the running compaction occupies only until it finishes."""
+
+    def past_allowance(self, config: StorageConfig, past_bytes: int) -> int:
+        """Return the most space that restore points may take, if they now take `past_bytes`."""
+        free_bytes = self.free_bytes + self.temporary_bytes + past_bytes
+        return free_bytes - _essential_bytes(config, self.state_bytes, self.uncompacted_bytes)
 
 
 @lazy_attrs.frozen
@@ -236,6 +248,8 @@ class DiskBudget(Reserve):
         """The size of the snapshot's records, of its live entries, and of the log after it."""
         self._headroom_bytes = self._slack_bytes = 0
         """Free space beyond the reserve (headroom), and beyond a compaction's needs (slack)."""
+        self._optional_bytes = -1
+        """Free space that optional uses may take. Negative if there is none, or it is unknown."""
         self._has_warned = False
 
     def observe(
@@ -262,6 +276,7 @@ class DiskBudget(Reserve):
         self.is_full = self.allowance_bytes < max(refused_bytes, 1)
         self.reserve_bytes = effective_reserve(config, record_bytes, log_bytes)
         self._headroom_bytes = free_bytes - self.reserve_bytes
+        self._optional_bytes = free_bytes - _essential_bytes(config, record_bytes, log_bytes)
         self.data_bytes = usage.snapshot_bytes - usage.dead_bytes + usage.uncompacted_bytes
         self.state_bytes, self.uncompacted_bytes = usage.state_bytes, usage.uncompacted_bytes
         self.item_bytes = usage.snapshot_bytes - usage.state_bytes - usage.dead_bytes
@@ -301,8 +316,7 @@ class DiskBudget(Reserve):
         Early compaction shortens the replay at the next start. Past states are restore points that
         are kept across compactions.
         """
-        spare_bytes = min(self._headroom_bytes, self._slack_bytes) - self._config.log_room_bytes
-        return self.shortage is None and spare_bytes >= self._margin_bytes
+        return self.shortage is None and self._optional_bytes >= 0
 
     def is_worth_compacting(self, log_bytes: int) -> bool:
         """Return whether compacting `log_bytes` of log justifies sealing the active segment early.

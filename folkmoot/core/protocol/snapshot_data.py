@@ -159,6 +159,8 @@ class Frozen:
     """Removes dead items from an entry. It may be called from another thread."""
     minimize: bool = False
     """Also rewrite files with few dead entries, because a snapshot transfer lacks space."""
+    erase_index: int = 0
+    """Also rewrite files that may hold items that were superseded at or before this index."""
 
 
 @lazy_attrs.define(eq=False)

@@ -69,6 +69,7 @@ class DiskDriver:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
+        self.unerased_files = store.snapshot.unerased_files
         self.post = self.housekeeping.post
         self.compact = self.housekeeping.compact
         self.received = store.incoming.read_back

@@ -124,6 +124,12 @@ class Housekeeper(ABC):
         with self._pause_writer():
             self.store.install(compaction)
         self.frozen, self.phase = [], "finish"
+        # The replaced files count as free space until `finish`. Those that the past keeps must not
+        # cause a shortage then.
+        try:
+            self.store.shrink_past()
+        except StorageError as error:
+            log.warning("%s", PastUnavailable(str(error)))
 
     def _extend_past(self, index: int) -> None:
         """Keep the log up to `index` in the rescue folder, if earlier states are being kept.

@@ -25,7 +25,7 @@ from folkmoot.core.protocol.batch import (
     encode_batch,
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, encode_commands
-from folkmoot.core.protocol.snapshot_data import RecordKind
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKind
 from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.membership import effective
 from folkmoot.core.server.applied_log import expect_success, note_finished
@@ -155,6 +155,18 @@ class Replay:
             freeze = yield from self._freeze()
         frozen = freeze.result()  # raises MachineFault if a machine has failed again
         frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self.members)
+        yield from self._write(frozen)
+
+    def erase(self) -> Generator[int, None, None]:
+        """Remove deleted data from the snapshot that `compact` wrote, as far as space allows."""
+        state = self.state
+        if self._store.snapshot.unerased_files(state.index):
+            trim = state.directory.trim_entry
+            yield from self._write(
+                Frozen(state.index, state.time, Ledger(), {}, trim, erase_index=state.index)
+            )
+
+    def _write(self, frozen: Frozen) -> Generator[int, None, None]:
         compaction = self._store.compact([frozen])
         yield from compaction.steps()
         self._store.install(compaction)

@@ -5,12 +5,14 @@ Pure: no I/O, no clock, no randomness.
 `core/replica/serving/clients.py` passes in the requests, and `Snapshots` drives the timers. The
 client writes the backup file, whose format is defined in `storage/backups/backup_file.py`.
 
-    snapshot_begin  index               polled until it returns "ready" and the table of files
+    snapshot_begin  index, [true]       polled until it returns "ready" and the table of files
     snapshot_read   file, offset, size  returns those bytes once a storage job has read them
     snapshot_end                        unpins the files
 
 A backup contains every write that was acknowledged before it began. The client obtains `index` from
-a linearizable read, and `snapshot_begin` waits for a snapshot that includes that index.
+a linearizable read, and `snapshot_begin` waits for a snapshot that includes that index. With
+the argument `true`, it also waits until data that was deleted by then is erased from the snapshot's
+files, as far as the disk has space for that.
 
 The server verifies each file before sending it. Damage fails the backup with StorageCorrupt, and
 appears in the status. The server keeps running.
@@ -76,6 +78,9 @@ class _BackupSender:
     """The log index in the client's first request."""
     furthest: tuple[int, int] = (0, 0)
     """The furthest position requested so far, as (file number, offset)."""
+    has_asked_to_erase: bool = False
+    is_erased: bool = False
+    """Whether the archive is known to hold no data that was deleted before the backup began."""
     was_opened: bool = False
     """Whether an archive has ever been opened for this backup."""
     reader: ArchiveReader | None = None
@@ -145,7 +150,8 @@ class Backups:
     # -- requests ----------------------------------------------------------------------------------
 
     def _begin(self, connection: Saver, arguments: list[object], reply: Reply, now: float) -> None:
-        (index,) = _numbers("snapshot_begin", arguments, "an index")
+        erases = len(arguments) == 2 and arguments[1] is True
+        (index,) = _numbers("snapshot_begin", arguments[:1] if erases else arguments, "an index")
         backup = self._backups.get(connection)
         if index > self._raft.commit_index:  # this server lags, or the index is invalid
             reply({"phase": "preparing", "index": self._compacting.index})
@@ -161,13 +167,21 @@ class Backups:
         if backup.reader is not None and backup.reader.index >= index:
             archive = backup.reader.archive
             keys = {"public_key": archive.public_key, "file_keys": archive.file_keys}
-            reply({"phase": "ready", "table": archive.encoded, **keys})
+            reply({"phase": "ready", "table": archive.encoded, "erased": backup.is_erased, **keys})
             return
         if self._is_covered(index) and not backup.is_opening:
-            self._release(backup)
-            backup.is_opening = True
-            self._reads.open_for_backup(lambda reader: self._opened(backup, reader))
+            if erases and not backup.has_asked_to_erase:
+                backup.has_asked_to_erase = True
+                self._compacting.erase(index, now)
+            if not (erases and self._compacting.is_erasing(index)):
+                self._open(backup, index)
         reply({"phase": "preparing", "index": self._compacting.index})
+
+    def _open(self, backup: _BackupSender, index: int) -> None:
+        self._release(backup)
+        backup.is_opening = True
+        backup.is_erased = not self._compacting.has_deleted_data(index)
+        self._reads.open_for_backup(lambda reader: self._opened(backup, reader))
 
     def _ensure_slot(self, origin: str, now: float) -> None:
         """Ensure a free slot for a client from `origin`, by eviction, or raise Overloaded.
@@ -201,7 +215,8 @@ class Backups:
                 raise self._damage_error()
             raise StorageFull(
                 "the server's disk is too full for the compaction that a backup needs: free "
-                "some space, or save the backup from another member"
+                "some space there. Or stop a member, and save its directory to another disk with "
+                "`folkmoot snapshot save FILE --data DIR`"
             )
         return False
 

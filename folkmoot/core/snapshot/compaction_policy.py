@@ -11,7 +11,8 @@ requested, which seals the active segment early. The reasons are a log that woul
 and files that lack the current encryption key.
 
 One pass rewrites only as many files as the disk has space for. Further passes at the same index
-use the space gained, and need neither a freeze nor a new segment.
+use the space gained, and need neither a freeze nor a new segment. Such passes also erase deleted
+data for a backup.
 """
 
 from __future__ import annotations
@@ -86,8 +87,11 @@ class CompactionPort(Protocol):
         are limited to about `keep_bytes_max`.
         """
 
-    def wants_cleaning(self, *, minimize: bool = False) -> bool:
-        """Return whether rewriting files of the current snapshot would free disk space."""
+    def wants_cleaning(self, *, minimize: bool = False, erase_index: int = 0) -> bool:
+        """Return whether any file of the current snapshot should be rewritten, and can be."""
+
+    def unerased_files(self, index: int) -> int:
+        """Count the snapshot files that may hold data that was deleted at or before `index`."""
 
     def stale_index(self) -> int:
         """Return the highest log index in any file that lacks the current encryption key, or 0."""
@@ -139,6 +143,10 @@ class CompactionPolicy:
         self._deletes_at = self._rewrite_at = math.inf
         """When to check for deleted data, and for files that are worth rewriting."""
         self._minimize_until = -math.inf
+        self._erase_index = 0
+        """Data that was deleted at or before this index is being erased. 0 if none is."""
+        self._unerased_files = 0
+        """The number of files that were still to be erased when the last pass began."""
         self._needs_snapshot_at: int | None = None
         """The applied index at which this server had no space for the leader's snapshot."""
         self._reset()
@@ -212,7 +220,9 @@ class CompactionPolicy:
         return Frozen(index, state.time, Ledger(), {}, state.directory.trim_entry)
 
     def _write(self, frozen: Frozen) -> None:
-        frozen = attrs.evolve(frozen, minimize=self._clock() < self._minimize_until)
+        minimize = self._clock() < self._minimize_until
+        frozen = attrs.evolve(frozen, minimize=minimize, erase_index=self._erase_index)
+        self._unerased_files = self._storage.unerased_files(self._erase_index)
         self._last_job = attrs.evolve(frozen, ledger=Ledger(), records={})
         self._storage.compact(frozen, self._on_written)
 
@@ -222,6 +232,11 @@ class CompactionPolicy:
     def _on_written(self, state_bytes: int | None) -> None:
         if state_bytes is not None:
             self._threshold = max(self._config.compaction_log_bytes, state_bytes)
+        # Erasing ends with a pass that leaves no file to erase, or has had no space for any.
+        files_left = self._storage.unerased_files(self._erase_index)
+        was_erasing = self._last_job.erase_index == self._erase_index
+        if was_erasing and not 0 < files_left < self._unerased_files:
+            self._erase_index = 0
         self._apply(Input.ABANDONED if state_bytes is None else Input.WRITTEN)
 
     # -- queries ---------------------------------------------------------------------------------
@@ -283,6 +298,14 @@ class CompactionPolicy:
         """Whether this server waits for a snapshot that it had no space for."""
         return self._needs_snapshot_at == self._multiplexer.index
 
+    def has_deleted_data(self, index: int) -> bool:
+        """Whether the snapshot may hold data that was deleted at or before `index`."""
+        return self._storage.unerased_files(index) > 0
+
+    def is_erasing(self, index: int) -> bool:
+        """Whether the work of `erase(index)` is still in progress."""
+        return self._erase_index >= index and self.has_deleted_data(index)
+
     def deadline(self, now: float) -> float:
         """Return when `tick` is next due."""
         if not self._accepts(Input.AT_BOUNDARY):
@@ -328,6 +351,14 @@ class CompactionPolicy:
         self._requested_index = max(self._requested_index, index)
         self._refresh()
         return False
+
+    def erase(self, index: int, now: float) -> None:
+        """Rewrite the files that hold data deleted at or before `index`, as far as space allows.
+
+        The snapshot must already include `index`.
+        """
+        if self.has_deleted_data(index):
+            self._erase_index, self._rewrite_at = max(self._erase_index, index), now
 
     def hold(self, *, is_held: bool) -> None:
         """Forbid or allow freezing the state for a new snapshot. A running compaction continues."""
@@ -453,12 +484,16 @@ class CompactionPolicy:
         self._rewrite_at = now + POLL_S if is_polling else math.inf
         # Prefer a due freeze, which finds more superseded entries to drop. Do not wait for it when
         # minimizing: a follower that needs a snapshot may never reach a segment boundary.
-        awaits_freeze = self.is_due and not minimize
+        # Neither may an idle server from which a backup is being saved.
+        awaits_freeze = self.is_due and not (minimize or self._erase_index)
         is_unfinished = self._last_job.index > self.index
-        if awaits_freeze or is_unfinished or not self._accepts(Input.RECLAIMABLE):
-            return
-        if self._storage.wants_cleaning(minimize=minimize):
+        may_begin = self._accepts(Input.RECLAIMABLE) and not (awaits_freeze or is_unfinished)
+        if may_begin and self._storage.wants_cleaning(
+            minimize=minimize, erase_index=self._erase_index
+        ):
             self._apply(Input.RECLAIMABLE)
+        else:
+            self._erase_index = 0
 
 
 def encode_members(configuration: Configuration) -> bytes:

@@ -208,7 +208,7 @@ class KeepForRescue:
 
 @lazy_attrs.frozen
 class KeepPast:
-    """Start or stop preserving past states across compactions. Errors are returned, not raised."""
+    """Preserve as many past states as fit, or none. Errors are returned, not raised."""
 
     exclusive: ClassVar[bool] = False
     is_wanted: bool

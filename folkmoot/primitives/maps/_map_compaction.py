@@ -63,8 +63,8 @@ def owner_in(name: str, args: list[Any]) -> int:
 def trimmed(name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[object]]:
     """Return a log entry's command without its superseded values, for `Machine.trim`.
 
-    `ordinals` identifies the entry's values and expiries that are still in use. The command is
-    returned unchanged if trimming would save too little.
+    `ordinals` identifies the entry's values and expiries that are still in use. A `set_many`
+    keeps its form if a `KEPT` entry would be larger.
     """
     if (
         name == KEPT
@@ -72,7 +72,26 @@ def trimmed(name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, l
         or (name == "set_many" and _is_wasteful(args[0], ordinals))
     ):
         return KEPT, living(name, args, ordinals)
+    if name == "set_many":
+        return name, [_blanked(args[0], ordinals), *args[1:]]
     return name, args
+
+
+def _blanked(values: dict[str, bytes], ordinals: Sequence[int]) -> dict[str | bytes, bytes]:
+    """Erase a `set_many` entry's superseded keys and values, without moving the others.
+
+    A key stays while its expiry is live. Otherwise it becomes its position as bytes, which no
+    other key can equal.
+    """
+    live, blanked = frozenset(ordinals), dict[str | bytes, bytes]()
+    for position, (key, value) in enumerate(values.items()):
+        if position in live:
+            blanked[key] = value
+        elif len(values) + position in live:
+            blanked[key] = b""
+        else:
+            blanked[position.to_bytes(4).lstrip(b"\0")] = b""
+    return blanked
 
 
 def _is_wasteful(values: dict[str, bytes], ordinals: Sequence[int]) -> bool:

@@ -95,6 +95,7 @@ class SimDisk:
             self.stop_compaction, self.received = keeper.stop_compaction, store.incoming.read_back
             self.boundary_from, self.trim_target = store.boundary_from, store.trim_target
             self.wants_cleaning, self.stale_index = store.wants_cleaning, store.stale_index
+            self.unerased_files = store.snapshot.unerased_files
             whole.append(True)
         if whole and self.store.recovered.torn_tail is not None:
             self.member.world.trace.count("torn tails cut")

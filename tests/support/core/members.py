@@ -84,6 +84,7 @@ class Desk(Housekeeper):
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
+        self.unerased_files = store.snapshot.unerased_files
         self.received: Callable[[], StoredSnapshot] = store.incoming.read_back
         self.usage = store.usage
         self.status = store.status

@@ -9,6 +9,7 @@ from collections.abc import Set
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import StorageError
 from folkmoot.core.replica.local_member import LocalMember
@@ -60,14 +61,26 @@ class RescueKeeper:
         the members were still voting on a fault.
         """
         self._keeps_past: bool | None = None
+        self._shrunk_at_bytes: int | None = None
+        """The free space at which the past was last considered for shrinking."""
 
-    def update_past(self, *, has_space: bool) -> None:
-        """Tell storage whether to keep compacted log, if that changed. Call before `update`."""
-        if self._local.is_persistent and has_space != self._keeps_past:
+    def update_past(self, disk: DiskBudget, *, needs_space: bool) -> None:
+        """Tell storage to keep, shrink or delete the compacted log. Call this before `update`.
+
+        `needs_space` means that a compaction or a received snapshot did not fit.
+        """
+        if not self._local.is_persistent:
+            return
+        has_space = disk.shortage is None and not needs_space
+        if has_space != self._keeps_past:
             if not has_space and self._storage.status().get("past_bytes"):
                 self._local.trace(PastUnavailable("its disk is nearly full"))
             self._keeps_past = has_space
             self._storage.post(KeepPast(has_space), self._past_done)
+        elif has_space and not disk.has_spare_space and disk.free_bytes != self._shrunk_at_bytes:
+            self._shrunk_at_bytes = disk.free_bytes
+            if self._storage.status().get("past_bytes"):
+                self._storage.post(KeepPast(is_wanted=True), self._past_done)
 
     def _past_done(self, error: StorageError | None) -> None:
         if error is not None:

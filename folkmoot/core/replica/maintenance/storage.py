@@ -86,7 +86,7 @@ class StorageMaintenance:
         # Damage also makes compactions fail, and earlier states may then be needed.
         is_short = self._compacting.is_short_of_room and not self._local.damage()
         needs_space = self._compacting.needs_snapshot or is_short
-        self._rescue.update_past(has_space=self._space.disk.has_spare_space and not needs_space)
+        self._rescue.update_past(self._space.disk, needs_space=needs_space)
         self._rescue.update(applicable, is_disk_low=is_disk_low, is_voting=self._findings.is_open)
         refusals, self._seen_refusals = self._seen_refusals, self._space.refusals
         has_refused_log = refusals != self._seen_refusals

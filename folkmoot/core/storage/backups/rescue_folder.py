@@ -14,6 +14,7 @@ point needs is removed. Recovery never reads the folder, and releases up to 0.6.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +24,7 @@ import attrs
 
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.loggers import server as log
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk.files import Files, own_names, replace_file
@@ -58,6 +60,7 @@ class RescueFolder:
         self._sizes: dict[str, int] = {}
         self._key: str | None = None
         """The encryption key label in the names of `.past` files, or None if none are kept."""
+        self._has_warned = False
         self.fault_bytes = self._measure_faults()
         """The size of the files for broken resources, including those that are still in use."""
         self.past_bytes = 0
@@ -88,11 +91,11 @@ class RescueFolder:
             self._for_past, self._parts = read_past(self._files, current, names)
         self._sweep(current)
 
-    def extend_past(self, current: Manifest, index: int, *, has_current_key: bool) -> None:
+    def extend_past(self, current: Manifest, index: int, *, can_keep: bool) -> None:
         """Preserve the log up to `index`. Call this before installing the snapshot at that index.
 
-        `has_current_key` says whether the current snapshot and that log use the current encryption
-        key. If not, all `.past` restore points are dropped instead.
+        `can_keep` says whether the disk has space for any past, and the current snapshot and that
+        log use the current encryption key. If not, all `.past` restore points are dropped instead.
         """
         if self._key is None or index == current.compaction.index:
             return
@@ -101,12 +104,35 @@ class RescueFolder:
         if key != self._key or not follows:
             self.keep_past(current, is_wanted=True)
         try:
-            if has_current_key:
+            if can_keep:
                 self._add_past(current, index, key)
             else:
                 self._for_past, self._parts = {}, []
         finally:
             self._sweep(current)
+
+    def shrink_past(self, current: Manifest, bytes_max: int) -> None:
+        """Drop the oldest restore points until `past_bytes` is at most `bytes_max`."""
+        if not self._for_past:
+            return
+        self._sweep(current)  # counts the snapshot files that a compaction has just replaced
+        if self.past_bytes > bytes_max and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "this member drops its oldest restore points: they need %d bytes, but its disk "
+                "can spare only %d. Free some space if `--before` must reach further back",
+                self.past_bytes,
+                max(bytes_max, 0),
+            )
+        while self._for_past and self.past_bytes > bytes_max:
+            self._drop_before(min(self._for_past) + 1)
+            self._sweep(current)
+
+    def _drop_before(self, index: int) -> None:
+        """Forget the restore points before `index`, and the log that only they need."""
+        self._for_past = {i: one for i, one in self._for_past.items() if i >= index}
+        oldest = min(self._for_past, default=math.inf)
+        self._parts = [part for part in self._parts if part.first_index > oldest]
 
     def _add_past(self, current: Manifest, index: int, key: str) -> None:
         start, reach_bytes = current.compaction.index, self._reach_bytes(current)
@@ -124,9 +150,7 @@ class RescueFolder:
         )
         self._parts += parts
         far_enough = [i for i in self._for_past if self._log_bytes_after(i) >= reach_bytes]
-        oldest = max(far_enough, default=min(self._for_past))
-        self._for_past = {i: one for i, one in self._for_past.items() if i >= oldest}
-        self._parts = [part for part in self._parts if part.first_index > oldest]
+        self._drop_before(max(far_enough, default=0))
 
     def _reach_bytes(self, current: Manifest) -> int:
         """Return how many bytes of log the restore points should cover.

@@ -180,7 +180,7 @@ class Compaction:
         for at, one in enumerate(self._old):
             if not (found[at] or at in parts):
                 continue
-            self._old[at] = one = one.copy()
+            self._old[at] = one = one.copy(self.after)
             for indexes in _chunks(found[at]):
                 self.already_dead += one.supersede_all(indexes)
                 yield
@@ -194,12 +194,12 @@ class Compaction:
         if not self._deleted:
             return
         for at, one in enumerate(self._old):
-            one = self._old[at] = one.copy()
-            position = 0
+            marked, position = one.copy(self.after), 0
             for block in read_items(self._files, one.name, one.entry):
                 for offset, resource in enumerate(block.resources):
                     if resource in self._deleted and one.alive[position + offset]:
-                        one.kill(position + offset)
+                        marked.kill(position + offset)
+                        self._old[at] = marked
                 position += len(block)
                 yield
 
@@ -215,7 +215,7 @@ class Compaction:
                 self._store.state_bytes, self.log_bytes, minimize=self._frozen.minimize
             ),
             merges=bool(self._segments),
-            stale=self._store.stale_among(self._old),
+            stale=self._store.stale_among(self._old, self._frozen.erase_index),
             pinned=self._store.pinned_among(self._old),
         )
 
@@ -247,11 +247,11 @@ class Compaction:
 
     def _refresh_parts(self, one: ItemsFile, block: ItemsBlock, position: int) -> None:
         """Update the item masks of a block's entries, and trim the entries that lost items."""
-        for at, mask in list(block.parts.items()):
+        for at in list(block.parts):
             live_mask = one.parts.get(position + at)
             if live_mask is None:
                 del block.parts[at]  # the whole entry is dead
-            elif live_mask != mask:
+            elif 0 in live_mask:
                 block.parts[at] = bytes(live_mask)
                 resource, data = block.resources[at], block.operations[at]
                 block.operations[at] = self._trimmed(resource, data, block.parts[at])

@@ -68,12 +68,13 @@ def to_rewrite(
     """Return the positions of the files to rewrite within the space that `allowance` grants.
 
     With `merges`, runs of small adjacent files are included too. The files at the positions in
-    `stale` lack the current encryption key, and qualify even if they are fully live. Those in
-    `pinned` cannot be deleted until a reader finishes, so they are skipped while disk space is low.
+    `stale` qualify even if they are fully live. Those in `pinned` cannot be deleted until a reader
+    finishes, so they are skipped if disk space is low, or would be after copying the stale ones.
     """
     single_bytes, total_bytes = allowance.single_bytes, allowance.total_bytes
     deficit_bytes = allowance.deficit_bytes
-    skipped = pinned if deficit_bytes > 0 else frozenset()
+    doubled_bytes = sum(files[at].copy_bytes for at in stale & pinned)
+    skipped = pinned if deficit_bytes + doubled_bytes > 0 else frozenset()
     chosen: set[int] = set()
     too_large: list[int] = []
     copied_bytes = 0

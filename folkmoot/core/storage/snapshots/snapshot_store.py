@@ -94,10 +94,22 @@ class SnapshotStore:
         current_id = self._files.keyring.current_id
         return {entry for entry, key_id in self.key_ids.items() if key_id != current_id}
 
-    def stale_among(self, items_files: Sequence[ItemsFile]) -> set[int]:
-        """Return the positions of the files that lack the current key. Safe in any thread."""
+    def stale_among(self, items_files: Sequence[ItemsFile], erase_index: int) -> set[int]:
+        """Return the positions of the files to rewrite however little space that frees.
+
+        They lack the current key, or may hold data that was deleted at or before `erase_index`.
+        Safe in any thread.
+        """
         stale = self.stale()
-        return {at for at, one in enumerate(items_files) if one.entry in stale}
+        return {
+            at
+            for at, one in enumerate(items_files)
+            if one.entry in stale or one.clean_index < erase_index
+        }
+
+    def unerased_files(self, index: int) -> int:
+        """Count the files that may hold data deleted at or before `index`. Safe in any thread."""
+        return sum(one.clean_index < index for one in self.items_files)
 
     def abandon(self) -> None:
         """Leave the files of the running compaction for the next `sweep` to delete."""

@@ -9,6 +9,7 @@ because files also come from other members and from backups.
 
 from __future__ import annotations
 
+import math
 import zlib
 from array import array
 from bisect import bisect_left
@@ -65,6 +66,8 @@ class ItemsFile:
     """The part of `live_bytes` that may be dead, since an entry may have lost its largest items."""
     dead_bytes: int = 0
     """The size of the entries that have no live item."""
+    clean_index: float = math.inf
+    """The file holds no item that was superseded at or before this log index."""
 
     @property
     def name(self) -> str:
@@ -84,10 +87,11 @@ class ItemsFile:
         dead_count = len(self.indexes) - self.live_count
         return self.size_bytes - self.dead_bytes - ENTRY_BYTES * dead_count
 
-    def copy(self) -> ItemsFile:
-        """Return a copy whose liveness can be changed independently."""
+    def copy(self, after: int) -> ItemsFile:
+        """Return a copy in which to mark the items that were superseded after an index."""
         return attrs.evolve(
             self,
+            clean_index=min(self.clean_index, after),
             alive=bytearray(self.alive),
             parts=dict(self.parts),
             written=dict(self.written),
@@ -189,6 +193,9 @@ class ItemsFile:
         whole_bytes = sum(compress(sizes, alive))
         self.live_bytes += whole_bytes
         self.dead_bytes += sum(sizes) - whole_bytes
+        # Count even items that died before the file was written: releases up to 0.8.0 kept some.
+        if 0 in alive or any(0 in self.parts[position + at] for at in block.parts):
+            self.clean_index = 0
         for at, mask in block.parts.items():
             if alive[at]:
                 self.written[position + at] = mask.count(1)

@@ -7,6 +7,8 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot.core.budget.reserve import ReserveChanged
+from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import (
     PROTOCOL_VERSION,
@@ -410,6 +412,78 @@ def test_a_full_disk_is_told_instead_of_waiting_for_ever(world) -> None:
     code, text = operator.ask("snapshot_begin", index)
     assert code == "storage_full"
     assert "too full for the compaction" in text
+
+
+def with_deleted_values(**settings):
+    """Return a cluster whose snapshot has many files, each with a little deleted data."""
+    world = Members(1, attrs.evolve(STORAGE, **settings))
+    world.is_persistent = True
+    world.with_session()
+    for number in range(160):
+        world.put(f"key {number}", "x" * 500 if number % 4 else "a secret")
+    Operator(world, world.leader).save(world.leader.replica.multiplexer.index)
+    for number in range(0, 160, 4):
+        world.take(f"key {number}")
+    Operator(world, world.leader).save(world.leader.replica.multiplexer.index)
+    world.run(2.0)
+    assert secrets_in(world) > 30
+    return world
+
+
+def secrets_in(world):
+    member = world.leader
+    files = member.desk.store.snapshot.items_files
+    return sum(member.files.read(one.name).count(b"a secret") for one in files)
+
+
+def erased(world):
+    """Save a backup that erases deleted data, and return what the server says of it."""
+    operator, index = Operator(world, world.leader), world.leader.replica.multiplexer.index
+    world.until(lambda: operator.ask("snapshot_begin", index, True)[1]["phase"] == "ready")
+    result = operator.ask("snapshot_begin", index, True)[1]["erased"]
+    operator.save(index)
+    return result
+
+
+@pytest.mark.parametrize(
+    ("spare_bytes", "is_erased"), [(0, False), (14_000, True), (1 << 20, True)]
+)
+def test_deleted_data_is_erased_as_far_as_space_allows(spare_bytes, is_erased):
+    world = with_deleted_values()
+    files = world.leader.files
+    world.leader.desk.store.keep_past(is_wanted=False)
+    files.capacity_bytes = files._used_bytes() + STORAGE.log_room_bytes + spare_bytes
+    assert erased(world) == is_erased == (not secrets_in(world))
+
+
+def test_erasing_ends_although_clients_keep_overwriting_values():
+    world = with_deleted_values()
+    traffic = Traffic(world)
+    assert erased(world)
+    assert traffic.written
+    assert not secrets_in(world)
+
+
+def test_a_backup_is_saved_although_the_disk_fills_while_erasing(monkeypatch):
+    def refuse(*_):
+        raise StorageFull("another program has filled the disk")
+
+    world = with_deleted_values()
+    monkeypatch.setattr(world.leader.files, "create", refuse)
+    assert not erased(world)
+
+
+@pytest.mark.parametrize("has_other_backup", [False, True])
+def test_erasing_never_makes_the_disk_low(has_other_backup):
+    """The past, or another backup, keeps the files that erasing replaces."""
+    world = with_deleted_values(reserve_bytes=1 << 16)
+    member = world.leader
+    if has_other_backup:
+        Operator(world, member).begin(member.replica.multiplexer.index)
+    member.files.capacity_bytes = member.files._used_bytes() + 100_000
+    assert erased(world) != has_other_backup
+    world.run(2.0)
+    assert not member.events(ReserveChanged)
 
 
 def test_status_says_how_many_there_are(world) -> None:

@@ -80,7 +80,10 @@ class FakeStorage:
     def stale_index(self) -> int:
         return 0
 
-    def wants_cleaning(self, *, minimize: bool = False) -> bool:
+    def unerased_files(self, index: int) -> int:
+        return 0
+
+    def wants_cleaning(self, *, minimize: bool = False, erase_index: int = 0) -> bool:
         return self.is_unclean
 
     def compact(self, frozen: Frozen, then: Callable[[int | None], None]) -> None:

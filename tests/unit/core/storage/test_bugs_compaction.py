@@ -20,6 +20,7 @@ from folkmoot.core.storage.log.segmented_log import SMALL_SEGMENTS_MAX
 from folkmoot.core.storage.log_store import LogStore
 from tests.support.storage.harness import SMALL, WatchedFiles, open_log
 from tests.support.storage.history import Compactor, contents, equal
+from tests.support.storage.summaries import summaries
 from tests.support.storage.transfers import Source, begun, install, receive
 
 
@@ -384,12 +385,12 @@ def test_bug_f7_metadata_of_items_files_is_rebuilt_identically_after_a_crash() -
     for _ in range(4):
         compactor.write(20, value_bytes=100)
         compactor.compact()
-    before = [attrs.astuple(one) for one in compactor.store.snapshot.items_files]
+    before = summaries(compactor.store.snapshot.items_files)
     assert any(0 in one.alive for one in compactor.store.snapshot.items_files), "nothing is dead"
     disk_of(compactor).kill()
     source = open_log(disk_of(compactor)).snapshot.read_back()
     contents(source)
-    assert [attrs.astuple(one) for one in source.items_files] == before
+    assert summaries(source.items_files) == before
 
 
 @pytest.mark.parametrize("trimmed", [False, True])

@@ -9,7 +9,6 @@ from random import Random
 from types import FrameType
 from typing import Any
 
-import attrs
 import pytest
 
 from folkmoot.core.storage.disk.memory import MemoryFiles
@@ -17,6 +16,7 @@ from folkmoot.core.storage.log_store import LogStore
 from tests.support.sampling import scaled
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Compactor, contents, equal, small_steps
+from tests.support.storage.summaries import summaries
 from tests.support.storage.transfers import begun
 
 
@@ -30,8 +30,7 @@ def check(store: LogStore, compactor: Compactor) -> None:
     source = store.snapshot.read_back()
     assert equal(contents(source), compactor.history.expected())
     if store.snapshot.is_loaded:
-        pairs = zip(store.snapshot.items_files, source.items_files, strict=True)
-        assert all(attrs.astuple(a) == attrs.astuple(b) for a, b in pairs)
+        assert summaries(store.snapshot.items_files) == summaries(source.items_files)
     store.snapshot.loaded(source)
 
 

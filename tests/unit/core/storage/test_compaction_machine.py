@@ -24,10 +24,11 @@ from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.storage.snapshots.compaction import Compaction
-from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile, file_names
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from tests.support.sampling import scaled
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Contents, History, contents, equal, small_steps, trim
+from tests.support.storage.summaries import summaries
 
 pytestmark = pytest.mark.slow
 
@@ -241,7 +242,7 @@ class CompactionMachine(RuleBasedStateMachine):
         source = store.snapshot.read_back()
         assert equal(contents(source), self.expected[store.compaction.index])
         if store.snapshot.is_loaded:
-            assert kept_of(store.snapshot.items_files) == kept_of(source.items_files)
+            assert summaries(store.snapshot.items_files) == summaries(source.items_files)
         else:
             store.snapshot.loaded(source)
 
@@ -408,10 +409,6 @@ CHANCES: Sequence[Chance] = (
     read_or_not,
     end,
 )
-
-
-def kept_of(items_files: Sequence[ItemsFile]) -> list[tuple[object, ...]]:
-    return [attrs.astuple(one) for one in items_files]
 
 
 CompactionMachine.TestCase.settings = settings(

@@ -130,7 +130,7 @@ def test_the_past_goes_if_it_lacks_the_current_key(keys):
     assert not any(b"a secret" in data for data in files.contents().values())
 
 
-def test_the_past_gives_way_before_the_disk_is_low_and_then_returns():
+def test_the_past_gives_way_before_the_disk_is_low_and_then_returns(caplog):
     world = started(attrs.evolve(CONFIG, reserve_bytes=1 << 20))
     files, disk = world[1].files, world[1].replica.space.disk
     write_and_compact(world)
@@ -139,11 +139,31 @@ def test_the_past_gives_way_before_the_disk_is_low_and_then_returns():
     write_and_compact(world)
     assert disk.shortage is None
     assert not files.list("rescue")
-    assert len(world[1].events(PastUnavailable)) == 1
+    assert caplog.text.count("drops its oldest restore points") == 1
     files.capacity_bytes = None
     world.run(2.0)
     index, digest = write_and_compact(world)
     assert digest_before(world, index) == digest
+
+
+def test_on_a_small_disk_the_past_shrinks_and_warns_once(caplog):
+    world = started(attrs.evolve(CONFIG, reserve_bytes=1 << 20))
+    files = world[1].files
+    writes = [write_and_compact(world, "x" * 1000) for _ in range(40)]
+    points = restore_points(files)
+    files.capacity_bytes = files._used_bytes() + (5 << 18) + CONFIG.log_room_bytes - 1000
+    world.run(2.0)
+    assert restore_points(files) == points[1:]
+    for _ in range(40):
+        writes.append(write_and_compact(world, "x" * 1000))
+        index, digest = writes[-5]
+        assert digest_before(world, index) == digest
+    assert caplog.text.count("drops its oldest restore points") == 1
+    assert not world[1].events(PastUnavailable)
+    files.capacity_bytes = 1 << 20
+    world.run(2.0)
+    assert not files.list("rescue")
+    assert len(world[1].events(PastUnavailable)) == 1
 
 
 def test_a_gap_that_another_release_left_ends_the_past():
