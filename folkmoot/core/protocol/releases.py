@@ -62,7 +62,11 @@ RELEASES = {
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
-    8: Release("0.9.0", machines=(("queue", 3), ("semaphore", 2), ("topic", 2))),
+    8: Release(
+        "0.9.0",
+        ("a watch does not decide a resource's settings",),
+        (("queue", 3), ("semaphore", 2), ("topic", 2)),
+    ),
 }
 
 

@@ -260,10 +260,24 @@ class Machine:
         return False
 
     def folkmoot_created(self, index: int) -> None:
-        """Note the creation of the resource. Internal to configured built-in machines.
+        """Note the creation of a configured or adopted resource. Internal to built-in machines.
 
         Args:
             index: The log index that creates it.
+        """
+
+    def folkmoot_share_watches(self, placeholder: Self) -> None:
+        """Use another machine's watches, without changing them. Internal to built-in machines.
+
+        Args:
+            placeholder: The machine without settings that this new one may replace.
+        """
+
+    def folkmoot_adopted(self, context: Context) -> None:
+        """Tell the shared watches what the settings changed. Internal to built-in machines.
+
+        Args:
+            context: The context of the command that brought the settings, which has run.
         """
 
     def folkmoot_restored(self, index: int) -> None:

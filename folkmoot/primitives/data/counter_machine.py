@@ -186,6 +186,19 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         super().folkmoot_report_watches(changed)
         self._waits.on_change = changed
 
+    def folkmoot_share_watches(self, placeholder: Self) -> None:
+        """Use the subscriptions and waits of the counter that this one may replace."""
+        super().folkmoot_share_watches(placeholder)
+        self._waits = placeholder._waits
+
+    def folkmoot_adopted(self, context: Context) -> None:
+        """Report an initial value other than 0, unless the command has reported a later one."""
+        context.worked(len(self._waits))
+        self._waits.set_bounds(self._low, self._high)
+        if self._value == self._initial != 0:
+            self._value = 0
+            self._change(context, self._initial)
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the value and bounds for a transaction's dry run.
 

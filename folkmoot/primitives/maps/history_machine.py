@@ -173,6 +173,11 @@ class HistoryMachine(SubscribedMachine):
         if self._folkmoot_history is not None:
             self._folkmoot_history.start = index
 
+    def folkmoot_adopted(self, context: Context) -> None:
+        """Send PROGRESS to the subscribers, if they can now catch up from a history."""
+        if self._folkmoot_history is not None:
+            context.publish(self._subscriptions.everybody(), PROGRESS, context.index - 1)
+
     def folkmoot_restored(self, index: int) -> None:
         """After a restore from backup, forbid replay from revisions that it may have discarded."""
         if self._folkmoot_history is not None:

@@ -188,7 +188,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         context.accept()
         context.retain()
         if not messages.head:
-            self._begin(context)
+            self._begin(context.index)
         messages.append((revision, context.time, message))
         if len(messages) == 1:
             self._set_age(context)
@@ -218,7 +218,7 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             found = Cursor(self._messages.head if since is None else since, grants)
         claim = found.grants.claim(context, request, None)
         if is_new and claim is not None:
-            self._begin(context)
+            self._begin(context.index)
             if self._limits.remove_idle and not found.acknowledged:
                 found.acknowledged = self._messages.floor
             self._cursors.add(cursor, found)
@@ -344,7 +344,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     def folkmoot_subscribed(self, context: Context) -> None:
         """Set the starting revision of a `remove_idle` topic, if a subscriber is its first user."""
-        self._begin(context)
+        self._begin(context.index)
+
+    def folkmoot_created(self, index: int) -> None:
+        """Start a `remove_idle` topic where its subscribers began, so that they see no gap."""
+        self._begin(index)
 
     def folkmoot_config(self) -> dict[str, int]:
         """Return the settings in effect."""
@@ -516,14 +520,14 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         if age_ms is not None and len(self._messages) == 1:
             context.set_deadline(_AGE, context.time + age_ms)
 
-    def _begin(self, context: Context) -> None:
+    def _begin(self, index: int) -> None:
         """On the first use of a `remove_idle` topic, mark all earlier revisions as discarded.
 
         An earlier topic with this name may have had messages, so a reader that resumes from an
         older revision must see a gap.
         """
         if self._limits.remove_idle and not self._messages.head:
-            self._messages.restore(context.index - 1, context.index - 1)
+            self._messages.restore(index - 1, index - 1)
 
     def _is_version_2(self, context: Context) -> bool:
         """Return whether this is the built-in topic at version 2 or later.

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 import attrs
 
@@ -493,6 +493,10 @@ class SubscribedMachine(Machine):
     def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
         """Arrange to call `changed(session)` whenever a session gains or loses a subscription."""
         self._subscriptions.on_change = changed
+
+    def folkmoot_share_watches(self, placeholder: Self) -> None:
+        """Use the subscriptions of the machine that this one may replace."""
+        self._subscriptions = placeholder._subscriptions
 
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
         """Restore a retained subscription. Call it from `restore_item()`.

@@ -194,6 +194,7 @@ class CommandRunner:
                     type(resource_id) is int
                     and len(operation) == 3
                     and (resource := opened.get(resource_id)) is not None
+                    and not resource.is_placeholder
                 ):
                     if resource.touched < period or resource.tallies:
                         changes.touch_resource(resource)
@@ -317,7 +318,7 @@ class CommandRunner:
     def _resolve_and_apply(self, session: Session, operation: list[Any]) -> tuple[object, int]:
         """Resolve a command's resource and apply it. Return the result and its approximate size.
 
-        This handles fences, leases, names, the directory, and resources that are not yet open.
+        This handles fences, leases, names, the directory, placeholders and unopened resources.
         """
         context, directory = self._context, self._directory
         context.enter(directory.itself)
@@ -335,6 +336,7 @@ class CommandRunner:
         self._changes.touch_resource(resource)
         context.enter(resource)
         answer = carry(resource.call(context.for_machine(), name, args))
+        directory.placeholders.applied(context, resource, resource, name)
         if reference not in session.opened:
             directory.mark_open(resource, session.id)
         return answer
@@ -375,7 +377,7 @@ class CommandRunner:
     ) -> tuple[object, int]:
         """Open or create a resource by [name, type, version, configuration], and run a command.
 
-        If the machine rejects the command, the resource is neither opened nor created.
+        If the machine rejects the command, the resource is not opened, created or adopted.
         """
         context, directory = self._context, self._directory
         if isinstance(name, FailingName) and name.fault.resource_id == context.index:
@@ -388,15 +390,18 @@ class CommandRunner:
             claim = claim_in(reference[3])
             record = directory.codecs.after(context.identity, reference[0], resource, claim)
         if resource is None:
-            resource = directory.make(context, *reference)
+            candidate = resource = directory.make(context, *reference)
+            directory.placeholders.created(context, resource, name)
         else:
+            candidate = directory.placeholders.candidate(context.identity, resource, reference[3])
             self._changes.touch_resource(resource)
         context.enter(resource)
-        value, size_bytes = carry(resource.call(context.for_machine(), name, args))
+        value, size_bytes = carry(candidate.call(context.for_machine(), name, args))
         context.record_retaining_resource()
+        directory.placeholders.applied(context, resource, candidate, name)
         if not existing:
             directory.add(resource)
-        answer = [resource.id, value, note]
+        answer = [resource.id, value, note if candidate is resource else None]
         if record is not None:
             directory.codecs.set(context, resource, record)
             if level_of(context.levels, PROGRAM) >= CODEC_FAULT_LEVEL:

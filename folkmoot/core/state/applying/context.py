@@ -25,6 +25,7 @@ from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.protocol.snapshot_data import Unbooked
+from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.applying.context_checks import (
     STALE_CONTEXT,
     check_item_count,
@@ -229,6 +230,11 @@ class EntryContext(ReadContext):
         """The version that the current machine must behave as (see `Context.version`)."""
         resource = self.resource
         return max(resource.version, level_of(self.levels, resource.type_name))
+
+    @property
+    def creator(self) -> int | str:
+        """The `Resource.creator` of a resource that the current command creates."""
+        return self.identity if self.identity.startswith(CLIENT) else self.session
 
     @property
     def _is_level_1(self) -> bool:

@@ -163,6 +163,8 @@ class Plan:
     """
     made: dict[str, Resource] = attrs.field(factory=dict)
     """The resources that the transaction will create, by name."""
+    candidates: dict[str, Resource] = attrs.field(factory=dict)
+    """What the commands for each placeholder run on, by name (resources/placeholders.py)."""
     opened: set[str] = attrs.field(factory=set)
     """The names of the resources that the transaction will open for the session."""
     codecs: dict[str, str] = attrs.field(factory=dict)
@@ -187,7 +189,7 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
             return None
         reference, name, args = operation
         resource = session.opened.get(reference)
-        if resource is None or resource in found:
+        if resource is None or resource in found or resource.is_placeholder:
             return None
         command = resource.commands.get(name)
         if command is None or tuple(map(type, args)) not in command.plain:
@@ -214,6 +216,8 @@ class Trials:
                 # then failed when it was applied.
                 return True
             context.faults.raise_if_known(context.index, resource, _call(name, position))
+        if resource.is_placeholder:
+            resource = self._candidate(plan, resource, operation[0])
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
@@ -227,6 +231,15 @@ class Trials:
         except _Accepted:
             return True
         return False
+
+    def _candidate(self, plan: Plan, placeholder: Resource, reference: Any) -> Resource:
+        """Return a placeholder with the settings of the transaction's first command for it."""
+        if placeholder.name not in plan.candidates:
+            config = reference[3] if type(reference) is list else {}
+            plan.candidates[placeholder.name] = self._directory.placeholders.candidate(
+                plan.session.identity, placeholder, config
+            )
+        return plan.candidates[placeholder.name]
 
     def _run_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
         """Dry-run a command on a resource that the transaction has already used.
@@ -356,7 +369,9 @@ class TransactionRunner(Trials):
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
-                if resource is None or (plain is None and acts_for_lease(operation)):
+                if resource is None or (
+                    plain is None and (resource.is_placeholder or acts_for_lease(operation))
+                ):
                     value, size_bytes = self._apply(session, operation)
                 else:
                     if resource.touched < self._changes.period or resource.tallies:

@@ -10,6 +10,7 @@ Reading order:
 
 - `resource.py`: one resource, and how its machine is called.
 - `table.py`: the indexes by ID and name, and the life cycle.
+- `placeholders.py`: resources that only watches have used, whose settings are still open.
 - `directory.py`: the directory's commands and queries. `deadlock_search.py` serves `blocked`.
 - `resource_types.py` and `level_rules.py`: the known types, and the levels that commands need.
 - `codecs.py`, `owned_items.py` and `queue_census.py`: bookkeeping for individual resources.

@@ -6,7 +6,7 @@ A command can address its resource as `[name, type, type version, configuration]
 opens the resource and runs the command. If the resource is new, that entry's index becomes its ID.
 `open` does the same without a command. Requesting another type than the resource has is an error.
 Requesting another configuration is not: the existing one stays, and a note in the result lists the
-differences.
+differences. The exception is a resource that only watches have used (placeholders.py).
 
 A rejected command neither creates nor opens its resource. Its error carries no ID, so the client
 uses the name again next time.
@@ -152,6 +152,10 @@ class Directory(ResourceTable, LeaseCommands):
             self.add(resource)
         elif resource.fault is not None:
             raise broken(resource.describe(), resource.fault)
+        candidate = self.placeholders.candidate(context.identity, resource, config)
+        if candidate is not resource:
+            self.placeholders.applied(context, resource, candidate, "open")
+            note = None
         self.mark_open(resource, context.session)
         return [resource.id, None, note]
 

@@ -73,6 +73,8 @@ class Resource:
     """The identities that are charged for the resource's bytes because they wrote to it."""
     codec: str = ""
     """The recorded codec of its values, if any (core/protocol/codec_record.py)."""
+    is_placeholder: bool = False
+    """Whether only watches without settings have used it (placeholders.py). False if broken."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
@@ -110,14 +112,14 @@ class Resource:
     def restored(cls, identity: list[Any], machine: Machine) -> Resource:
         """Build a resource from the fields that `identity()` returned."""
         resource_id, name, type_name, version, config, users = identity
-        codec = ""
+        codec, is_placeholder = "", False
         if type(users) is dict:
-            users, codec = users["users"], users["codec"]
+            users, codec, is_placeholder = users["users"], users["codec"], "placeholder" in users
             if type(codec) is not str:
                 raise TypeError(f"codec {codec!r:.80}")
         creator, *writers = users if type(users) is list else [users]
         fields = resource_id, name, type_name, version, config, creator, machine
-        return cls(*fields, writers=tuple(writers), codec=codec)
+        return cls(*fields, writers=tuple(writers), codec=codec, is_placeholder=is_placeholder)
 
     def invalidate_on_change(self, tally: CachedTotal, term: object) -> None:
         """Arrange for one call of `tally.invalidate(term)` before the machine next changes."""
@@ -132,6 +134,7 @@ class Resource:
         self.__attrs_post_init__()
 
     def __attrs_post_init__(self) -> None:
+        self.is_placeholder = self.is_placeholder and self.fault is None
         self.commands = self.machine.commands
         self.by_entries = self.machine.retention is Retention.ENTRIES
         self.owned = NOTHING
@@ -182,7 +185,9 @@ class Resource:
         users: object = [self.creator, *self.writers] if self.writers else self.creator
         # Nest the codec instead of appending a field, because a record with one more field is read
         # as that of a broken resource.
-        if self.codec:
+        if self.is_placeholder:
+            users = {"users": users, "codec": self.codec, "placeholder": True}
+        elif self.codec:
             users = {"users": users, "codec": self.codec}
         return [self.id, self.name, self.type_name, self.version, self.config, users]
 

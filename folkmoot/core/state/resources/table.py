@@ -21,7 +21,6 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING
 from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in, without_claim
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine import (
     Machine,
@@ -74,6 +73,7 @@ class ResourceTable:
         from folkmoot.core.state.access.quotas import Quotas
         from folkmoot.core.state.resources.codecs import CodecRecords
         from folkmoot.core.state.resources.level_rules import LevelRules
+        from folkmoot.core.state.resources.placeholders import Placeholders
         from folkmoot.core.state.resources.resource_types import ResourceTypes
 
         self.resources: dict[int, Resource] = {}
@@ -86,6 +86,7 @@ class ResourceTable:
         self.authorizer = Authorizer(self, sessions)
         self.quotas = Quotas(self, sessions, changes)
         self.codecs = CodecRecords(self.itself, sessions, changes)
+        self.placeholders = Placeholders(self.types, self.quotas, sessions, changes)
         self._limits = limits
         self._sessions = sessions
         self._deadlines = deadlines
@@ -197,7 +198,7 @@ class ResourceTable:
         and must compare their outcomes.
         """
         self.check_creation(context, pending)
-        creator, config = _creator(context), without_claim(config)
+        creator, config = context.creator, without_claim(config)
         new = partial(Resource, number or context.index, name, type_name, version, config, creator)
         resource = new(Machine({}))
         try:
@@ -218,7 +219,7 @@ class ResourceTable:
             raise LimitExceeded(
                 f"there are {len(self.resources)} resources, as many as resources_max allows"
             )
-        if isinstance(creator := _creator(context), str):
+        if isinstance(creator := context.creator, str):
             self.quotas.check(creator, "resources", self.quotas.created[creator] + pending)
 
     def make_broken(
@@ -233,7 +234,7 @@ class ResourceTable:
     ) -> Resource:
         """Make a resource that is known to be broken: this server need not know its type."""
         machine, config = BrokenMachine(fault), without_claim(config)
-        return Resource(context.index, name, type_name, version, config, _creator(context), machine)
+        return Resource(context.index, name, type_name, version, config, context.creator, machine)
 
     def add(self, resource: Resource, *, is_restored: bool = False) -> None:
         """Add a resource. `is_restored` selects the bulk path for loading a snapshot."""
@@ -355,10 +356,6 @@ class ResourceTable:
         self._sessions.watches.closed(session, resource)
         context.notify_session_ended(resource, session.id)
         resource.sessions.discard(session.id)
-
-
-def _creator(context: EntryContext) -> int | str:
-    return context.identity if context.identity.startswith(CLIENT) else context.session
 
 
 def deleted(resource_id: int) -> ResourceDeleted:
