@@ -15,7 +15,14 @@ import attrs
 import folkmoot
 from folkmoot import ConnectionState
 from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
-from folkmoot.gateway.problems import disconnected, draining, overloaded, unauthorized
+from folkmoot.gateway.problems import (
+    Problem,
+    disconnected,
+    draining,
+    overloaded,
+    problem_of,
+    unauthorized,
+)
 from folkmoot.gateway.quota import Quota
 from folkmoot.gateway.settings import Settings
 from folkmoot.kit import Proxy
@@ -23,6 +30,10 @@ from folkmoot.kit import Proxy
 P = TypeVar("P", bound=Proxy)
 
 _OPEN_RESOURCES_MAX = 256
+REFUSED_S = 3.0
+"""How long the gateway repeats the cluster's refusal of a token without asking again."""
+_REFUSALS_MAX = 4096
+_REFUSAL_POLL_S = 0.02
 # A token is CLUSTER:SECRET. Require the cluster name, because without one the client would
 # authenticate with the gateway's own certificate.
 _BEARER = re.compile(r"bearer +([\w.@-]{1,100}:[!-~]{1,200})", re.ASCII | re.IGNORECASE)
@@ -90,6 +101,8 @@ class ClientPool:
         )
         self._clients: dict[str, Client] = {}
         self._verifying: dict[str, asyncio.Task[None]] = {}
+        self._refusals: dict[str, tuple[float, folkmoot.FolkmootError]] = {}
+        """When and why each token was last refused, oldest first."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._token_prefix = ""
         self._last_evicted: folkmoot.Cluster | None = None
@@ -158,6 +171,10 @@ class ClientPool:
                 await asyncio.shield(verifying)
             if scope.cancelled_caught:
                 raise disconnected()
+        refusal = client.cluster.client.core.connector.refusal
+        if refusal.error is not None:  # it has lost its session, and gets no new one
+            refusal.shorten()
+            raise _refused(refusal.error)
         return client
 
     def _start_verifying(self, token: str) -> asyncio.Task[None]:
@@ -165,6 +182,13 @@ class ClientPool:
             raise draining()
         if not token.startswith(self._token_prefix):
             raise unauthorized(_REJECTED)
+        if token in self._refusals:
+            refused_at, error = self._refusals[token]
+            # Leave half of the verifications to tokens that have not been refused.
+            is_busy = 2 * len(self._verifying) >= self._limits.unverified_tokens
+            if is_busy or time.monotonic() < refused_at + REFUSED_S:
+                raise _refused(error)
+            del self._refusals[token]
         if len(self._verifying) >= self._limits.unverified_tokens:
             raise overloaded("unverified tokens", self._limits.unverified_tokens)
         try:
@@ -181,12 +205,16 @@ class ClientPool:
     async def _verify(self, token: str, cluster: folkmoot.Cluster) -> None:
         try:
             await cluster.start()
-            await cluster.wait_ready(self._settings.timeout_s)
+            await _wait_for_session(cluster, self._settings.timeout_s)
             self._make_room()
         except BaseException as error:
             await cluster.close()
-            if isinstance(error, folkmoot.PermissionDenied):
-                raise unauthorized(_REJECTED) from None
+            if isinstance(error, folkmoot.PermissionDenied | folkmoot.LimitExceeded):
+                # Keep a copy, because the traceback refers to the whole client.
+                self._refusals[token] = time.monotonic(), type(error)(*error.args)
+                if len(self._refusals) > _REFUSALS_MAX:
+                    del self._refusals[next(iter(self._refusals))]
+                raise _refused(error) from None
             if self._closed.is_set():
                 raise draining() from None
             raise
@@ -238,3 +266,20 @@ class ClientPool:
         """Return the client that is most likely to know the cluster's current members."""
         clients = sorted(self._clients.values(), key=lambda one: (not one.is_closed, one.used_at))
         return clients[-1].cluster if clients else self._last_evicted
+
+
+async def _wait_for_session(cluster: folkmoot.Cluster, timeout_s: float) -> None:
+    """Like `Cluster.wait_ready`, but raise a definite refusal instead of waiting through it."""
+    refusal, ends_at = cluster.client.core.connector.refusal, time.monotonic() + timeout_s
+    while refusal.error is None:
+        try:
+            return await cluster.wait_ready(_REFUSAL_POLL_S)
+        except folkmoot.OperationTimeout:
+            if time.monotonic() >= ends_at:
+                raise
+    raise refusal.error
+
+
+def _refused(error: folkmoot.FolkmootError) -> Problem:
+    is_denied = isinstance(error, folkmoot.PermissionDenied)
+    return unauthorized(_REJECTED) if is_denied else problem_of(error)

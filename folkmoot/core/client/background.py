@@ -26,7 +26,7 @@ from folkmoot.core.errors import (
     SessionClosed,
     UsageError,
 )
-from folkmoot.core.session.retry import SESSION_ERRORS
+from folkmoot.core.session.retry import SESSION_ERRORS, slower
 from folkmoot.system.context_managers import acyclic_contextmanager
 
 if TYPE_CHECKING:
@@ -35,21 +35,12 @@ if TYPE_CHECKING:
 CLOSED = (ClosedError, SessionClosed, StopAsyncIteration)
 """The errors that report a closed client or reader."""
 _PERMANENT = (*CLOSED, LeaseLost, ResourceDeleted, ResourceBroken, UsageError)
-_FIRST_SLOW_DELAY_S = 1.0
-SLOW_DELAY_MAX_S = 30.0
 STUCK_S = 60.0
 """How often the client checks for an application callback that has not returned. A stuck call is
 logged after one to two intervals.
 """
 
 logger = loggers.client
-
-
-def slower(delay_s: float) -> float:
-    """Return the next retry delay for a failure that probably needs an operator: twice `delay_s`,
-    kept between 1 and 30 seconds.
-    """
-    return min(max(2 * delay_s, _FIRST_SLOW_DELAY_S), SLOW_DELAY_MAX_S)
 
 
 class BackgroundRetry(Retry):

@@ -37,7 +37,13 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError, text_of
+from folkmoot.core.errors import (
+    FolkmootError,
+    PermissionDenied,
+    RemoteProtocolError,
+    UsageError,
+    text_of,
+)
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.lease_scope import is_lease_scope
 from folkmoot.core.types import plain_scalar
@@ -195,6 +201,14 @@ def encode(frame_type: FrameType, *fields: object) -> bytes:
 def hash_secret(secret: bytes) -> bytes:
     """Hash a session's secret for the log, so that reading the log does not reveal the secret."""
     return hashlib.sha256(secret).digest()
+
+
+def other_identity(new: str, own: str) -> PermissionDenied:
+    """Return the error for a renewed token that would change a running client's identity."""
+    return PermissionDenied(
+        f"the new token is for {new}, but this client is {own}: "
+        "issue a token for the same name, or restart the client to change its identity"
+    )
 
 
 def hello_frame(cluster_id: bytes, name: str, token: str, previous_token: str = "") -> bytes:

@@ -205,6 +205,8 @@ class Addresses:
         """The reason for the latest failure at each address."""
         self.latency_s = 0.0
         """How long the latest write or keep-alive took."""
+        self.identity = ""
+        """The identity of the first token in the client's token file, once a server reports it."""
         self.last_denial = ""
         """Why a server last denied access, or "" if one has served the client since."""
         self._denied: dict[str, str] = {}
@@ -233,10 +235,10 @@ class Addresses:
         """When the next address may be tried."""
         self._failover_until = -NEVER
         self._postponed_until = -NEVER
-        self._jitter = rng.uniform(1.0, 1.25)
+        self.jitter = rng.uniform(1.0, 1.25)
         """A random factor for this client's timeouts, so that clients do not time out together."""
         self.response_timeout_s = (
-            min(_RESPONSE_TIMEOUT_S, config.session_timeout_s / 5) * self._jitter
+            min(_RESPONSE_TIMEOUT_S, config.session_timeout_s / 5) * self.jitter
         )
         self._avoided: dict[int, tuple[float, float]] = {}
         """The leaders that the client avoids after failing to connect to them. Maps each node ID to
@@ -255,6 +257,7 @@ class Addresses:
     def inherit(self, other: Addresses) -> None:
         """Start with what another client with the same given addresses knows of its cluster."""
         self.cluster.inherit(other.cluster)
+        self.identity = other.identity
         self._advertised, self._served = list(other._advertised), set(other._served)
         self.causes = {**dict.fromkeys(other.cluster.outdated, "not a member"), **other.causes}
 
@@ -640,4 +643,4 @@ class Addresses:
             self._avoided.clear()
         _, last_s = self._avoided.get(node_id, (0.0, 0.0))
         length_s = min(max(2 * last_s, _AVOID_S), _AVOID_MAX_S)
-        self._avoided[node_id] = (now + length_s * self._jitter, length_s)
+        self._avoided[node_id] = (now + length_s * self.jitter, length_s)

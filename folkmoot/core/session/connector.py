@@ -36,11 +36,24 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from folkmoot.core.errors import FolkmootError, PermissionDenied, RemoteProtocolError, from_wire
-from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameType, hello_frame
+from folkmoot.core.errors import (
+    FolkmootError,
+    LimitExceeded,
+    PermissionDenied,
+    RemoteProtocolError,
+    from_wire,
+)
+from folkmoot.core.protocol.client_frames import (
+    QUESTION,
+    QUESTION_BODY,
+    FrameType,
+    hello_frame,
+    other_identity,
+)
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
+from folkmoot.core.session.refusal import Refusal
 from folkmoot.core.session.renewal import Renewal
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
@@ -65,6 +78,10 @@ class Carried(Protocol):
 
     def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the application has a session that it may rely on."""
 
     @property
     def at_risk_at(self) -> float:
@@ -93,6 +110,7 @@ class Connector:
         """The trial connections by number, oldest first."""
         self.standby = Standby(addresses)
         self.renewal = Renewal(token)
+        self.refusal = Refusal(self.renewal)
         self.number = 0
         self.is_waiting = False
         """Whether WELCOME has arrived, but the session cannot open until the client has checked
@@ -161,7 +179,14 @@ class Connector:
         has_another = isinstance(error, PermissionDenied) and self.renewal.replace(peer.credential)
         if not (peer.is_standby or has_another):
             self.addresses.refused(peer, error)
+        if isinstance(error, LimitExceeded) and peer.node_id:  # the answer to OPEN_SESSION
+            self.back_off(error, now)
         self.drop(peer.number, f"refused: {error}", now)
+
+    def back_off(self, error: FolkmootError, now: float) -> None:
+        """Pause after a definite refusal (see `refusal.py`), unless a session is at stake."""
+        if not self._session.is_live:
+            self.refusal.begin(error, now, self.addresses.jitter)
 
     def welcomed(self, now: float, fields: list[Any]) -> None:
         """Handle the current server's WELCOME. Raises RemoteProtocolError if it is unacceptable."""
@@ -169,6 +194,9 @@ class Connector:
         if self.is_welcomed:
             raise RemoteProtocolError("the server sent a second WELCOME")
         self.addresses.welcomed(self.current, now, *fields)
+        if denial := self._identity_denial(self.current):
+            self.refused(self.current, denial, now)
+            return
         self._restart_detector(now)
         self._begin(now)
 
@@ -205,7 +233,9 @@ class Connector:
         elif frame_type == FrameType.WELCOME:
             seen_id = self.addresses.cluster.seen_id
             self.addresses.welcomed(trial, now, *fields)
-            if trial.is_check:
+            if denial := self._identity_denial(trial):
+                self.refused(trial, denial, now)
+            elif trial.is_check:
                 self._cancel_trials("it belongs to this cluster")
             elif trial.is_standby:
                 self.standby.peer = self.trials.pop(number)
@@ -246,6 +276,7 @@ class Connector:
         if self.current.ready_at is None:
             self._cancel_trials("not needed any more")
         self.addresses.ready(self.current, now)
+        self.refusal.reset()
         self.renewal.in_use = self.current.credential
         self.doubt.set_limit(self.addresses.response_timeout_s)
         self.standby.plan(self.current, now)
@@ -282,7 +313,7 @@ class Connector:
     def deadline(self, *, may_move: bool) -> float:
         """When `tick` must be called next."""
         due = min(self._attempt_at(may_move=may_move), self._parallel_at)
-        due = min(due, self._renewal_at(may_move=may_move))
+        due = min(due, self._renewal_at(may_move=may_move), self.refusal.due_at)
         for trial in self.trials.values():
             due = min(due, trial.trial_until)
         return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
@@ -333,6 +364,14 @@ class Connector:
         elif peer is not None and peer.credential != self.renewal.in_use:
             self.drop(peer.number, "its credential was renewed", now)
 
+    def _identity_denial(self, peer: Peer) -> PermissionDenied | None:
+        """Remember the identity of the token file's first token, and refuse any other one."""
+        reported = peer.limits.get("identity")  # servers before 0.9.0 report none
+        if type(reported) is not str or not self.renewal.has_token_file:
+            return None
+        own = self.addresses.identity = self.addresses.identity or reported
+        return None if reported == own else other_identity(reported, own)
+
     def _has_switched_cluster(self, seen_id: bytes) -> bool:
         """Whether a client that never had a session has switched from cluster `seen_id` to another.
 
@@ -350,7 +389,7 @@ class Connector:
     def _attempt_at(self, *, may_move: bool) -> float:
         """When the next attempt is due."""
         current = self.current
-        if self.trials:
+        if self.trials or self.refusal.error is not None:
             return NEVER
         if current is None or self.doubt.is_unresponsive:
             return self.addresses.next_at

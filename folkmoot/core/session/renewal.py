@@ -52,7 +52,7 @@ class Renewal:
         `delay_s` is added to the interval. Repeated tries of one credential become less frequent.
         """
         self.due_at = now + POLL_S + delay_s
-        latest = self._latest()
+        latest = self.latest()
         if latest != self._candidate:
             self._candidate, self._retry = latest, Reminder(now)
         return latest if latest != self.in_use and self._retry.is_due(now) else None
@@ -60,8 +60,9 @@ class Renewal:
     def replace(self, denied: Credential) -> bool:
         """Handle a server's denial of a credential. Return whether there is another to try."""
         if denied == self.in_use:
-            self.in_use = self._latest()
+            self.in_use = self.latest()
         return denied != self.in_use
 
-    def _latest(self) -> Credential:
+    def latest(self) -> Credential:
+        """Return the credential that is in the files now."""
         return self.in_use if self._read is None else self._read()

@@ -17,6 +17,8 @@ from folkmoot.core.errors import PASSING, OperationTimeout, OutcomeUnknown, Sess
 
 FIRST_DELAY_S = 0.125
 DELAY_MAX_S = 1.0
+_FIRST_SLOW_DELAY_S = 1.0
+SLOW_DELAY_MAX_S = 30.0
 SESSION_ERRORS = (SessionExpired, OutcomeUnknown)
 TRANSIENT_ERRORS = (*PASSING, OperationTimeout)
 
@@ -28,6 +30,13 @@ def is_retried(error: BaseException, *, is_established: bool) -> bool:
     if `is_established`, so that a first registration reports them to its caller.
     """
     return isinstance(error, TRANSIENT_ERRORS if is_established else SESSION_ERRORS)
+
+
+def slower(delay_s: float) -> float:
+    """Return the next retry delay for a failure that probably needs an operator: twice `delay_s`,
+    kept between 1 and 30 seconds.
+    """
+    return min(max(2 * delay_s, _FIRST_SLOW_DELAY_S), SLOW_DELAY_MAX_S)
 
 
 def retry_delay(

@@ -39,6 +39,7 @@ from folkmoot.core.errors import (
     ClosedError,
     ConfigError,
     FolkmootError,
+    PermissionDenied,
     RemoteProtocolError,
     SessionExpired,
     from_wire,
@@ -206,6 +207,7 @@ class SessionClient:
     def ask(self, request: AdminRequest) -> None:
         """Queue an admin request, to be sent once a server is connected."""
         self.admin.issue(request)
+        self.connector.refusal.shorten()  # the request needs no session
         self.reschedule()
 
     def close(self, now: float, *, hurried: bool = False) -> None:
@@ -343,11 +345,14 @@ class SessionClient:
             self.abandon("closed by the client without a connection", now)
         if self.state is ConnectionState.CONNECTED and now >= self.signs.at_risk_at:
             self.suspend("heartbeats are not acknowledged")
-        addresses = self.connector.addresses
+        addresses, refusal = self.connector.addresses, self.connector.refusal
         # A client that has been served waits for a new token in its file, instead of closing.
         awaits_token = self.connector.renewal.has_token_file and addresses.cluster.id
         if awaits_token and (denial := addresses.take_denial()):
-            self.fail_waiting(denial)
+            self.connector.back_off(denial, now)
+        refusal.tick(now)
+        if isinstance(refusal.error, PermissionDenied):
+            self.fail_waiting(PermissionDenied(*refusal.error.args))
         if why := addresses.fatal_error():
             self._effects.warnings.append(("outage", f"this client is closing: {why}"))
             self.abandon(str(why), now)
@@ -620,6 +625,11 @@ class SessionClient:
     def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
         return self.signs.freshness(now)
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the application has a session that it may rely on."""
+        return self.session.owns
 
     @property
     def at_risk_at(self) -> float:

@@ -28,7 +28,7 @@ from folkmoot.core.errors import (
     Unavailable,
 )
 from folkmoot.core.protocol.batch import Group
-from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.client_frames import DIRECTORY, other_identity
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.routing import Counts
 from folkmoot.core.replica.serving.admission import marked
@@ -136,10 +136,7 @@ class AccessControl:
         previous = self.policy.tokens.get(renews) if type(renews) is bytes else None
         if previous is not None and previous.identity != found.identity:
             # Another identity cannot resume the client's session, so its locks would be lost.
-            raise PermissionDenied(
-                f"the new token is for {found.identity}, but this client is {previous.identity}: "
-                "issue a token for the same name, or restart the client to change its identity"
-            )
+            raise other_identity(found.identity, previous.identity)
         connection.identity, connection.token_hash = found.identity, digest
         self._review_at = min(self._review_at, found.ends_at)
 
@@ -231,6 +228,7 @@ class AccessControl:
         wait_s = 0.0 if rate is None else _spend(self._full_at, identity, count / rate, now)
         if not wait_s:
             return None
+        # Clients recognize this text (core/session/retry.py).
         quota = f"{identity} has a quota of {rate} operations a second"
         return LimitExceeded(f"{quota}: try again in {wait_s + 0.01:.2f} s")
 

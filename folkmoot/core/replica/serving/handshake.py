@@ -86,7 +86,7 @@ class ClientHandshake:
         self._table.admit(connection)
         connection.greeted = True
         connection.link.frame_bytes_max = SMALL_BYTES_MAX
-        connection.put(self._welcome_frame())
+        connection.put(self._welcome_frame(connection.identity if connection.token_hash else ""))
 
     def _is_operator(self, connection: ClientConnection, announced: object) -> bool:
         """Return whether a client has the name of an operator's tool, and the "admin" right."""
@@ -97,11 +97,11 @@ class ClientHandshake:
             and self._access_control.policy.allows(connection.identity, "admin")
         )
 
-    def _welcome_frame(self) -> bytes:
+    def _welcome_frame(self, token_identity: str) -> bytes:
         # Round the session count up to a power of two, so that the cached frame rarely changes.
         sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
         leader, others = self._peer_handshake.leader_fields(), self._others()
-        cache_key = (self._lifecycle.cluster_id, *leader, sessions, others)
+        cache_key = (self._lifecycle.cluster_id, *leader, sessions, others, token_identity)
         if self._welcome[0] != cache_key:
             limits = limits_for_clients(self._local.config.limits) | {
                 "cluster": self._local.config.cluster,
@@ -115,6 +115,8 @@ class ClientHandshake:
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }
+            if token_identity:
+                limits["identity"] = token_identity
             # Extra keep-alives guard against network failures, so the clients of an embedded server
             # are given no budget for them.
             if not self._local.config.is_embedded:
