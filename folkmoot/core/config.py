@@ -19,7 +19,7 @@ import attrs
 from folkmoot.core import environment_hook, lazy_attrs
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.errors import ConfigError
+from folkmoot.core.errors import TOKEN_SECRET, ConfigError
 from folkmoot.core.pickling import portable
 from folkmoot.core.types import NodeId, SessionLifetime
 
@@ -84,6 +84,15 @@ def _flag(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
 def _stripped(text: Any) -> Any:
     """What is read from a file ends in a line break."""
     return text.strip() if isinstance(text, str) else text
+
+
+def _tls_path(instance: object, attribute: attrs.Attribute[Any], value: str) -> None:
+    _text(instance, attribute, value)
+    if "/" not in value and TOKEN_SECRET.search(value):
+        raise ConfigError(
+            f"{type(instance).__name__}.{attribute.name} is a token, but must be a path: give the "
+            "token as token= or in FOLKMOOT_TLS_TOKEN"
+        )
 
 
 def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
@@ -450,7 +459,7 @@ class TlsConfig:
     that its own data is outdated.
     """
 
-    directory: str = attrs.field(default="", validator=_text)
+    directory: str = attrs.field(default="", validator=_tls_path)
     """Directory with ca.crt, tls.crt and tls.key, from `folkmoot certs issue`. Empty means
     plaintext, which servers allow only on loopback."""
     insecure: bool = attrs.field(default=False, validator=_flag)
@@ -459,7 +468,7 @@ class TlsConfig:
     token: str = attrs.field(default="", converter=_stripped, validator=_token, repr=False)
     """Client token (CLUSTER:SECRET) to use instead of a certificate. The TLS directory then
     needs only ca.crt. The token is never displayed, and servers ignore it."""
-    token_file: str = attrs.field(default="", validator=_text)
+    token_file: str = attrs.field(default="", validator=_tls_path)
     """File that contains the client token, instead of `token`. A running client reads it again
     every few seconds, so the token can be renewed without a restart."""
 

@@ -30,10 +30,13 @@ Applied = Literal["no", "maybe", "yes"]
 
 # Also matches an ID that was cut short or mistyped, but not a name such as "lease-7-production".
 _LEASE_ID = re.compile(r"(?i)(lease-\d+-)(?:[0-9a-f]{8}\w*|\w{30,})")
+# The secret of an access token, even if it was cut short. An image digest has the same form.
+TOKEN_SECRET = re.compile(r"(?<!sha256):[0-9a-f]{48,}")
 
 
 def without_secrets(text: str) -> str:
-    """Return the text with the secret part of each lease ID hidden."""
+    """Return the text with the secret part of each lease ID and access token hidden."""
+    text = TOKEN_SECRET.sub(":(hidden)", text)
     # A template string would import a module, which fails while the interpreter exits.
     return _LEASE_ID.sub(lambda found: f"{found[1]}(hidden)", text)
 

@@ -13,7 +13,13 @@ import click
 from folkmoot.cli.common.argument_types import NAME, Days, Size
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, Options
-from folkmoot.core.errors import BadCommand, LimitExceeded, PermissionDenied, UsageError
+from folkmoot.core.errors import (
+    TOKEN_SECRET,
+    BadCommand,
+    LimitExceeded,
+    PermissionDenied,
+    UsageError,
+)
 from folkmoot.core.protocol.lease_scope import NEEDS_UPGRADE
 from folkmoot.core.state.access.policy import (
     ACTIONS,
@@ -49,6 +55,11 @@ def _as_bad_parameter() -> Iterator[None]:
 
 
 def _who(context: click.Context, parameter: click.Parameter, who: str) -> str:
+    if TOKEN_SECRET.search(who):
+        raise click.BadParameter(
+            "this is a token: pass its client's name, which `folkmoot token ls` shows, or revoke "
+            "it with `folkmoot token revoke TOKEN`."
+        )
     return _identity(who)
 
 
@@ -356,8 +367,8 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     --sessions does not include leases. A revoked session and its watches count until its timeout
     ends.
 
-    At the session quota, a client keeps retrying instead of raising LimitExceeded, and wait_ready()
-    reports the reason.
+    At the session quota, a client keeps retrying instead of raising LimitExceeded, at intervals
+    that grow to 30 seconds. wait_ready() reports the reason.
     """
 
     async def use(directory: _Directory) -> None:
@@ -464,20 +475,28 @@ def tokens(options: Options) -> int:
 
 
 @token.command(cls=CliCommand)
-@click.argument("which", type=NAME, metavar="NAME|ID")
+@click.argument("which", type=NAME, metavar="NAME|ID|TOKEN")
 @click.pass_obj
 def revoke(options: Options, which: str) -> int:
-    """Revoke one token by ID, or all tokens of the client NAME.
+    """Revoke one token, or all tokens of the client NAME.
+
+    Identify one token by its ID, or pass the token itself, which is not sent to the cluster.
 
     Connections that use a revoked token are closed.
 
     Their sessions are ended too. If a token expires instead, its sessions time out normally and can
     still receive grants until then.
     """
+    from folkmoot.core.protocol.client_frames import hash_secret
+    from folkmoot.core.state.access.policy_commands import token_id
 
     async def use(directory: _Directory) -> None:
-        ids = [one[0] for one in (await directory.ask("show_policy"))["tokens"]]
-        gone = await directory.do("revoke_tokens", which if which in ids else _identity(which))
+        # Send only an ID or name that the cluster has listed. Anything else may be a secret.
+        listed = (await directory.ask("show_policy"))["tokens"]
+        known = {word for number, who, _ in listed for word in (number, who)}
+        meanings = which, _identity(which), token_id(hash_secret(which.strip().encode()))
+        meant = next((one for one in meanings if one in known), None)
+        gone = await directory.do("revoke_tokens", meant) if meant else []
         if not gone:
             raise Absent("no such token; list names and ids with `folkmoot token ls`")
         options.applied = "yes"
