@@ -35,6 +35,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.system import disk
+from folkmoot.system.bounded_reads import read_key_file
 from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, check_name, subject_of
 
 AUTHORITY_KEY = "ca.key"
@@ -114,7 +115,7 @@ def issue(
     _write(folder / KEY, _pem_of_key(key), mode=0o600)
     _write(folder / CERTIFICATE, made.public_bytes(Encoding.PEM))
     # Copy every trusted CA certificate: there are two while the CA is being rotated.
-    trusted = x509.load_pem_x509_certificates((authority / AUTHORITY).read_bytes())
+    trusted = x509.load_pem_x509_certificates(read_key_file(authority / AUTHORITY))
     _write(folder / AUTHORITY, b"".join(one.public_bytes(Encoding.PEM) for one in trusted))
     return folder, _holder(made)
 
@@ -124,7 +125,7 @@ def show(path: Path) -> Holder:
     if path.is_dir():
         path = path / (CERTIFICATE if (path / CERTIFICATE).exists() else AUTHORITY)
     try:
-        return _holder(x509.load_pem_x509_certificate(path.read_bytes()))
+        return _holder(x509.load_pem_x509_certificate(read_key_file(path)))
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from None
     except (ValueError, x509.ExtensionNotFound):
@@ -158,8 +159,8 @@ def _holder(certificate: x509.Certificate) -> Holder:
 
 def _read_authority(directory: Path) -> Signer:
     try:
-        trusted = x509.load_pem_x509_certificates((directory / AUTHORITY).read_bytes())
-        key = load_pem_private_key((directory / AUTHORITY_KEY).read_bytes(), None)
+        trusted = x509.load_pem_x509_certificates(read_key_file(directory / AUTHORITY))
+        key = load_pem_private_key(read_key_file(directory / AUTHORITY_KEY), None)
     except FileNotFoundError as error:
         raise UsageError(
             f"{error.filename} does not exist: create the certificate authority with `folkmoot "

@@ -30,6 +30,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
+from folkmoot.system.bounded_reads import read_key_file
 from folkmoot.system.ownership import secret_advice
 from folkmoot.transport.client_token import ClientToken
 
@@ -210,7 +211,7 @@ class Credentials:
     def _read(self) -> Trust:
         try:
             for path in self._files:
-                path.open("rb").close()  # OpenSSL does not say which one is missing or unreadable
+                read_key_file(path)  # OpenSSL reads any amount, and does not name a missing file
             client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
             server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous = self._new_context(ssl.PROTOCOL_TLS_SERVER)
@@ -286,6 +287,8 @@ class HttpsCertificate:
     def _read(self) -> SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # noqa: TID251
         try:
+            for path in filter(os.path.isfile, self._files):  # a pipe can be read only once
+                read_key_file(path)
             context.load_cert_chain(*self._files, password="")
         except OSError as error:
             raise ConfigError(
@@ -300,7 +303,7 @@ def _end_of_chain(file: str) -> float:
     from cryptography import x509
 
     try:
-        chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
+        chain = x509.load_pem_x509_certificates(read_key_file(file))
     except (OSError, ValueError, x509.InvalidVersion) as error:  # stricter than OpenSSL
         logger.warning("cannot read the expiry of %s, so /metrics omits it: %s", file, error)
         return math.inf

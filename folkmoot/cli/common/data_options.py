@@ -23,6 +23,8 @@ KINDS = (
     *("value", "counter", "id_generator"),
 )
 """The keys of `ADAPTERS`, repeated so that --help imports no primitive."""
+VALUE_MIB_MAX = 64
+"""Four times the highest `value_bytes_max`, because JSON is longer than the stored value."""
 
 
 def _unix_time(
@@ -93,7 +95,17 @@ expires_option = click.option(
 def value_of(word: str) -> bytes:
     """Return VALUE, or standard input for a "-" that does not follow `--`."""
     is_verbatim = click.get_current_context().meta.get(VERBATIM)
-    return sys.stdin.buffer.read() if word == "-" and not is_verbatim else bytes_of(word)
+    if word != "-" or is_verbatim:
+        return bytes_of(word)
+    from folkmoot.core.errors import TooLarge
+    from folkmoot.system.bounded_reads import read_at_most
+
+    if (data := read_at_most(sys.stdin.buffer, VALUE_MIB_MAX << 20)) is None:
+        raise TooLarge(
+            f"standard input is over {VALUE_MIB_MAX} MiB, which no cluster accepts as one value: "
+            "split it, or load a file of keys and values with `folkmoot import`"
+        )
+    return data
 
 
 def with_adapter(

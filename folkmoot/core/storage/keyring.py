@@ -26,6 +26,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConfigError, StorageError, UsageError
 from folkmoot.core.storage.cipher import KEY_ID_BYTES, PLAIN, SALT_BYTES, AesCipher, Cipher, derive
+from folkmoot.system.bounded_reads import read_key_file
 from folkmoot.system.ownership import is_open_to_all, secret_advice
 
 KEY_BYTES = 32
@@ -162,7 +163,7 @@ NO_KEYS = Keyring()
 
 def _read_keys(path: Path) -> list[Key]:
     try:
-        lines = path.read_text(encoding="ascii", errors="replace").splitlines()
+        lines = read_key_file(path).decode("ascii", "replace").splitlines()
         mode = stat.S_IMODE(path.stat().st_mode)
     except PermissionError as error:
         raise ConfigError(
