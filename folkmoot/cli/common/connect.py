@@ -81,13 +81,21 @@ async def connected(
 
 
 def with_cluster(
-    options: Options, use: Callable[[Cluster], Awaitable[int]], *, is_stream: bool = False
+    options: Options,
+    use: Callable[[Cluster], Awaitable[int]],
+    *,
+    is_stream: bool = False,
+    is_bulk: bool = False,
 ) -> int:
-    """Run `use` with the cluster that --url names; return its exit code."""
+    """Run `use` with the cluster that --url names; return its exit code.
+
+    A stream, or a bulk command that sends many requests, waits for a rate quota.
+    """
     from folkmoot.cli.common import running
 
     async def main(signals: running.Signals) -> int:
         async with connected(options) as cluster:
+            cluster.client.waits_for_quota = is_stream or is_bulk
             return await use(cluster)
 
     return running.run(main, is_stream=is_stream)

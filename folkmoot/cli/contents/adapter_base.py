@@ -7,13 +7,14 @@ know what the keys mean. Class methods do no I/O, so an import can validate befo
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 import attrs
 
 from folkmoot.cli.common.encoding import check_write_codec, typed_values
 from folkmoot.cli.common.values import SAMPLES, Type, TypedValues
+from folkmoot.core.client.deadline import QuotaRetry
 from folkmoot.core.errors import ResourceTypeError, UsageError
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN
 from folkmoot.primitives.maps.map_entries import RawEntry
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives.maps.map_types import Entry
     from folkmoot.primitives.watching.watch import Watch
 
+R = TypeVar("R")
 Record = dict[str, Any]
 """A line of an export, or the JSON result of a command."""
 Read = Callable[[bytes], object]
@@ -256,6 +258,10 @@ class Adapter(ABC):
     @abstractmethod
     def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Write imported entries, yielding the count after each step. This is idempotent."""
+
+    async def within_quota(self, step: Callable[..., Awaitable[R]], *args: Any, **more: Any) -> R:
+        """Await one write of an import, and repeat it while a rate quota refuses it."""
+        return await QuotaRetry(self.cluster.client).run(lambda: step(*args, **more))
 
     def add_missing(self, entries: Iterator[RawEntry], *, dry_run: bool) -> AsyncIterator[int]:
         """Write only the entries that are absent, yielding the number added in each step.

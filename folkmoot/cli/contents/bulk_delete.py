@@ -44,7 +44,7 @@ class BulkDeletion:
     def run(self, *, is_dry_run: bool, is_confirmed: bool) -> int:
         """Run the command, and return its exit code."""
         # The prompt blocks, so listing and deleting each have a session of their own.
-        if code := with_cluster(self._options, self._plan):
+        if code := with_cluster(self._options, self._plan, is_bulk=True):
             return code
         if self._unused:
             self._describe_plan()

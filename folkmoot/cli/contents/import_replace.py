@@ -54,7 +54,8 @@ class Replacement:
                     if (left := left - len(key) - 1) < 0:
                         return None
             try:
-                return len(keys) if await self._commit(entries, keys) else None
+                is_applied = await self._target.within_quota(self._commit, entries, keys)
+                return len(keys) if is_applied else None
             except NotDone:
                 continue  # one of the keys has just been deleted, or has expired
             except (BadCommand, LimitExceeded, TooLarge):

@@ -82,7 +82,7 @@ def locks(options: Options, prefix: str, graph: bool) -> int:
             )
         return ExitCode.OK
 
-    return with_cluster(options, use)
+    return with_cluster(options, use, is_bulk=True)
 
 
 def _row(lock: Lock, *, for_people: bool) -> dict[str, object]:

@@ -32,7 +32,7 @@ from folkmoot.primitives.data.tree import _checked as checked_path
 from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.primitives.maps._key_wait import Accepts, wait_for_key
 from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map
-from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries
+from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, send_all, write_entries
 from folkmoot.primitives.maps.map_machine import NOBODY, MapMachine
 from folkmoot.primitives.values.encoding import CodecName
 from folkmoot.primitives.values.json_form import plain_values
@@ -120,7 +120,7 @@ class StoredAsMap(Adapter):
     async def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Set these keys and keep the others."""
         for first in islice(entries, 1):  # only a proxy's write records the codec
-            await self._load_entry(first)
+            await self.within_quota(self._load_entry, first)
             yield 1
         for batch in batches(entries, BATCH_ENTRIES, BATCH_BYTES):
             await self._load_batch(batch)
@@ -138,9 +138,11 @@ class StoredAsMap(Adapter):
                 continue
             if is_first and absent:  # only a proxy's write records the codec
                 is_first = False
-                yield int(await self._create_entry(absent.pop(0)))
-            calls = [self.resource.send(*self._creation(one)) for one in absent]
-            yield sum([await call.wait(self.timeout_s) is not None for call in calls])
+                yield int(await self.within_quota(self._create_entry, absent.pop(0)))
+            revisions = await send_all(
+                self.resource, [*map(self._creation, absent)], self.timeout_s
+            )
+            yield sum(revision is not None for revision in revisions)
 
     async def _absent(self, batch: list[RawEntry]) -> list[RawEntry]:
         """Return the entries of a sorted batch whose keys are not stored."""
@@ -176,7 +178,7 @@ class StoredAsMap(Adapter):
             await write_entries(self.resource, batch, timeout=self.timeout_s)
         except (BadCommand, LimitExceeded):  # owned or heavily watched keys must be set singly
             for entry in batch:
-                await self._load_entry(entry)
+                await self.within_quota(self._load_entry, entry)
 
     async def _create(self, key: str, data: bytes, flags: WriteFlags) -> Record:
         given = flags.only(self, *EXPIRY)
@@ -476,11 +478,10 @@ class TreeAdapter(StoredAsMap):
 
     async def _load_batch(self, batch: list[RawEntry]) -> None:
         """Create or replace nodes, leaving no orphan even if another client deletes a parent."""
-        send = self.resource.send
-        calls = [(one, send(TreeMachine.grow, one.key, one.data, NOBODY)) for one in batch]
-        existing = [one for one, call in calls if await call.wait(self.timeout_s) is None]
-        for call in [send(TreeMachine.replace, one.key, one.data) for one in existing]:
-            await call.wait(self.timeout_s)
+        revisions = await send_all(self.resource, [*map(self._creation, batch)], self.timeout_s)
+        existing = [one for one, revision in zip(batch, revisions, strict=True) if revision is None]
+        replacements = [(TreeMachine.replace, one.key, one.data) for one in existing]
+        await send_all(self.resource, replacements, self.timeout_s)
 
 
 class _Ancestors:

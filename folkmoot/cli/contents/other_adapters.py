@@ -144,12 +144,16 @@ class ListAdapter(Adapter):
         wanted = [entry.data for part in parts for entry in part]
         if wanted == await self._list.all(timeout=self.timeout_s):
             return
-        for part in parts:
+
+        async def write(part: list[RawEntry]) -> None:
             async with self.cluster.transaction(timeout=self.timeout_s) as transaction:
                 if part is parts[0]:
                     transaction.do(self._list.clear)
                 for batch in batches(part, INSERTED_MAX, size_bytes):
                     transaction.do(self._list.extend, [entry.data for entry in batch])
+
+        for part in parts:
+            await self.within_quota(write, part)
             yield len(part)
 
     async def add_missing(
@@ -165,7 +169,8 @@ class ListAdapter(Adapter):
         size_bytes = self.cluster.client.limits.frame_bytes_max // 2
         for batch in batches(wanted[len(stored) :], INSERTED_MAX, size_bytes):
             if not dry_run:
-                await self._list.extend([entry.data for entry in batch], timeout=self.timeout_s)
+                values = [entry.data for entry in batch]
+                await self.within_quota(self._list.extend, values, timeout=self.timeout_s)
             yield len(batch)
 
 
@@ -219,7 +224,8 @@ class CounterAdapter(_NumberAdapter):
     async def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Set the value."""
         for entry in entries:
-            await Counter(self.resource).set(integer_in(entry.data), timeout=self.timeout_s)
+            value = integer_in(entry.data)
+            await self.within_quota(Counter(self.resource).set, value, timeout=self.timeout_s)
             yield 1
 
     async def add_missing(
@@ -233,7 +239,9 @@ class CounterAdapter(_NumberAdapter):
         initial = min(max(0, bounds.low), bounds.high)
         for entry in entries:
             value = integer_in(entry.data)
-            if dry_run or await counter.compare_and_set(initial, value, timeout=self.timeout_s):
+            if dry_run or await self.within_quota(
+                counter.compare_and_set, initial, value, timeout=self.timeout_s
+            ):
                 yield 1
 
 
@@ -270,7 +278,7 @@ class IdGeneratorAdapter(_NumberAdapter):
     async def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Advance the generator to the imported ID, unless it is already past that ID."""
         for entry in entries:
-            await self.advance(integer_in(entry.data))
+            await self.within_quota(self.advance, integer_in(entry.data))
             yield 1
 
 

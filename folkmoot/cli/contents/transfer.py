@@ -178,7 +178,7 @@ def _export(
             _summarize(options, job.sections, skipped=job.skipped)
         return ExitCode.OK
 
-    return with_cluster(options, use)
+    return with_cluster(options, use, is_bulk=True)
 
 
 @click.command("import", cls=CliCommand)
@@ -364,7 +364,7 @@ def _apply(
         _summarize(options, job.sections, dry_run=dry_run, **more)
         return ExitCode.OK
 
-    return with_cluster(options, use)
+    return with_cluster(options, use, is_bulk=True)
 
 
 def _summarize(options: Options, sections: list[Section], **more: object) -> None:

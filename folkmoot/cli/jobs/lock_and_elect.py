@@ -402,6 +402,7 @@ def run_under(
             )
 
         async with connected(options, config, _connect_s(wait_s)) as cluster:
+            cluster.client.waits_for_quota = True
             return await guarded(cluster, run, signals)
 
     # The event loop terminates the command if the grant is lost, so it must never block on output.

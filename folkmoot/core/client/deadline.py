@@ -9,7 +9,7 @@ from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import FolkmootError, OperationTimeout
 from folkmoot.core.runtime import real_time
-from folkmoot.core.session.retry import SESSION_ERRORS, is_retried, retry_delay
+from folkmoot.core.session.retry import SESSION_ERRORS, is_retried, quota_wait_s, retry_delay
 from folkmoot.core.types import Duration, seconds
 from folkmoot.system.context_managers import acyclic_contextmanager
 
@@ -86,6 +86,8 @@ class Retry:
 
     def covers(self, error: BaseException) -> bool:
         """Whether this kind of error is retried."""
+        if quota_wait_s(error) and self._client.waits_for_quota:
+            return True
         is_established = self.is_established or self._attempt > 0
         return isinstance(error, self._also) or is_retried(error, is_established=is_established)
 
@@ -129,3 +131,19 @@ class Retry:
     def succeeded(self) -> None:
         """Reset the backoff."""
         self._attempt, self.is_established, self.refusal = 0, True, ""
+
+
+class QuotaRetry(Retry):
+    """Repeats one step of a longer task while a rate quota refuses it, and raises other errors.
+
+    Repeating the whole task instead would never finish if the task alone exceeds the quota.
+    """
+
+    __slots__ = ()
+
+    def __init__(self, client: SessionDriver[ResourceHandle]) -> None:
+        super().__init__(client, NO_DEADLINE)
+
+    def covers(self, error: BaseException) -> bool:
+        """Whether a rate quota has refused the request, which was certainly not applied."""
+        return quota_wait_s(error) > 0

@@ -24,6 +24,7 @@ from typing import (
 
 import anyio
 
+from folkmoot.core.client.deadline import QuotaRetry
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.client.resource_recipe import ResourceRecipe
 from folkmoot.core.diagnostics import loggers
@@ -645,18 +646,22 @@ class ResourceHandle:
         name = name_of(operation, "query", self.machine)
         if type(consistency) is not Consistency:
             consistency = level(consistency)
-        call = ReadCall(self, name, args, consistency, at_least)
-        self.client.read(call)
-        if timeout_s is not None:
-            self.client.expire_after(call, timeout_s)
-        try:
-            await call.waiter.wait()
-        except BaseException:
-            if not call.done:
-                self.client.core.reads.withdraw(call)
-                call.waiter.set_result(None)  # lets the timeout heap drop the call
-            raise
-        return call.value, call.index
+        while True:
+            call = ReadCall(self, name, args, consistency, at_least)
+            self.client.read(call)
+            if timeout_s is not None:
+                self.client.expire_after(call, timeout_s)
+            try:
+                await call.waiter.wait()
+            except BaseException as error:
+                if not call.done:
+                    self.client.core.reads.withdraw(call)
+                    call.waiter.set_result(None)  # lets the timeout heap drop the call
+                if not self.client.waits_for_quota:
+                    raise
+                await QuotaRetry(self.client).after(error)
+            else:
+                return call.value, call.index
 
     def undo(self, operation: Callable[..., object], *args: object) -> Call[Any]:
         """Send a command that releases or withdraws something that this session owns.

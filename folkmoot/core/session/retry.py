@@ -6,6 +6,7 @@ Pure: no I/O, no clock, no randomness. It covers re-registrations after a lost s
     SessionExpired                              retry in the next session
     OutcomeUnknown                              retry
     Unavailable, StorageFull, OperationTimeout  back off, but report on a first registration
+    LimitExceeded from a rate quota             the same, after the wait that the server names
     any other error, or the deadline passed     raise
 
 Only requests that are safe to repeat may use it, because it retries an unknown outcome.
@@ -13,7 +14,15 @@ Only requests that are safe to repeat may use it, because it retries an unknown 
 
 from __future__ import annotations
 
-from folkmoot.core.errors import PASSING, OperationTimeout, OutcomeUnknown, SessionExpired
+import re
+
+from folkmoot.core.errors import (
+    PASSING,
+    LimitExceeded,
+    OperationTimeout,
+    OutcomeUnknown,
+    SessionExpired,
+)
 
 FIRST_DELAY_S = 0.125
 DELAY_MAX_S = 1.0
@@ -21,6 +30,14 @@ _FIRST_SLOW_DELAY_S = 1.0
 SLOW_DELAY_MAX_S = 30.0
 SESSION_ERRORS = (SessionExpired, OutcomeUnknown)
 TRANSIENT_ERRORS = (*PASSING, OperationTimeout)
+_OVER_RATE = re.compile(r" operations a second: try again in (\d+\.\d+) s")
+"""Identifies a rate quota's error by its text, because released servers attach no data to it."""
+
+
+def quota_wait_s(error: BaseException) -> float:
+    """Return how long a rate quota asks the client to wait, or 0 for any other error."""
+    found = _OVER_RATE.search(str(error)) if isinstance(error, LimitExceeded) else None
+    return min(float(found[1]), SLOW_DELAY_MAX_S) if found else 0.0
 
 
 def is_retried(error: BaseException, *, is_established: bool) -> bool:
@@ -29,6 +46,8 @@ def is_retried(error: BaseException, *, is_established: bool) -> bool:
     A lost session or an unknown outcome is always retried. Other transient errors are retried only
     if `is_established`, so that a first registration reports them to its caller.
     """
+    if quota_wait_s(error):
+        return is_established
     return isinstance(error, TRANSIENT_ERRORS if is_established else SESSION_ERRORS)
 
 
@@ -51,4 +70,5 @@ def retry_delay(
     if isinstance(error, SESSION_ERRORS):
         return 0.0  # the next attempt waits for the new connection or session anyway
     delay_s = min(FIRST_DELAY_S * 2.0 ** min(attempt, 16), DELAY_MAX_S) * (1 + jitter) / 2
+    delay_s += quota_wait_s(error)
     return delay_s if remaining_s is None else min(delay_s, remaining_s)

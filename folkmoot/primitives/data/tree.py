@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
-from folkmoot.core.types import Consistency, integer
+from folkmoot.core.types import integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.settings import requires_upgrade
 from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
 from folkmoot.primitives.grants.lease import Lease, acting_for
 from folkmoot.primitives.maps._mapped import Mapped
-from folkmoot.primitives.maps.map_listing import EVENTS
+from folkmoot.primitives.maps.map_listing import EVENTS, read_after
 from folkmoot.primitives.maps.map_machine import MINE, NOBODY
 from folkmoot.primitives.maps.map_types import Entry, plain_key
 from folkmoot.primitives.maps.map_watch import MapChange
@@ -313,11 +313,8 @@ class _Children:
         # A dict keeps the names nearly in order, which makes the final sort cheap.
         found, after = dict[str, None](), ""
         while True:
-            (names, after), since = await self._resource.query(
-                TreeMachine.children,
-                *(self._path, after),
-                consistency=Consistency.SEQUENTIAL,
-                at_least=since,
+            (names, after), since = await read_after(
+                self._resource, since, TreeMachine.children, self._path, after
             )
             for event in backlog.take_until(since):
                 if event.kind == "cleared":

@@ -44,6 +44,7 @@ from folkmoot.core.errors import (
     UsageError,
     partly_done,
 )
+from folkmoot.core.session.retry import quota_wait_s
 from folkmoot.core.state.contract.signature import INDEX_MAX
 from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
@@ -748,7 +749,9 @@ class Map(Proxy, Watchable, Generic[V]):
         plain = [*map(self._key, wanted)]
         try:
             found, _ = await self._read(MapMachine.get_many, plain, **options)
-        except LimitExceeded:
+        except LimitExceeded as error:
+            if quota_wait_s(error):
+                raise
             stored = await self._read_pages(KeyListing(self._resource, plain), left)
             found = [*map((await stored.as_dict()).get, plain)]
         return await to_dict(

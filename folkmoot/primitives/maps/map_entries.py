@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.errors import BadCommand
+from folkmoot.core.client.deadline import Deadline, QuotaRetry
+from folkmoot.core.errors import BadCommand, CommandError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.old_servers import explain_expires_at, lacks_query
 from folkmoot.primitives.base.options import time_to_live
@@ -54,17 +54,37 @@ async def write_entries(
     resource: ResourceHandle, entries: Iterable[RawEntry], *, timeout: Duration | None = None
 ) -> None:
     """Set the entries in order, ignoring `owned`. After an error, any of them may have been set."""
-    left = Deadline(timeout)
     bytes_max = min(PAGE_BYTES_MAX, resource.client.limits.frame_bytes_max // 2)
     batches = _batches(entries, bytes_max)
     while window := list(islice(batches, _IN_FLIGHT_MAX)):
-        calls = [resource.send(MapMachine.set_many, values, ttl) for values, ttl in window]
         try:
-            for call in calls:
-                await call.wait(left.seconds())
+            await send_all(resource, [(MapMachine.set_many, *one) for one in window], timeout)
         except BadCommand as error:
             explain_expires_at(error)
             raise
+
+
+async def send_all(
+    resource: ResourceHandle, commands: Sequence[tuple[Any, ...]], timeout: Duration | None
+) -> list[Any]:
+    """Send (operation, *arguments) tuples at once, and return their results.
+
+    Commands that a rate quota refuses are sent again. So are later ones that were rejected, because
+    they may have needed a refused one, as a tree's node needs its parent.
+    """
+    results: dict[int, Any] = {}
+    retry = QuotaRetry(resource.client)
+    while len(results) < len(commands):
+        calls = {at: resource.send(*one) for at, one in enumerate(commands) if at not in results}
+        refusal = None
+        for at, call in calls.items():
+            try:
+                results[at] = await call.wait(timeout)
+            except CommandError as error:
+                refusal = refusal or error
+        if refusal is not None:
+            await retry.after(refusal)
+    return [results[at] for at in range(len(commands))]
 
 
 def _batches(entries: Iterable[RawEntry], bytes_max: int) -> Iterator[tuple[dict[str, bytes], int]]:

@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar, TypeVarTuple
 
+from folkmoot.core.client.deadline import QuotaRetry
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, MapMachine
 from folkmoot.primitives.maps.map_types import Range
@@ -213,9 +214,12 @@ def read_after(
 ) -> Awaitable[tuple[T, int]]:
     """Run a query at an index >= `since`, which this session must already have seen.
 
-    The read is sequential, so any server can serve it without contacting the leader.
+    The read is sequential, so any server can serve it without contacting the leader. It waits for
+    a rate quota, so that a listing keeps the pages that it has read.
     """
-    return resource.query(query, *args, consistency=Consistency.SEQUENTIAL, at_least=since)
+    return QuotaRetry(resource.client).run(
+        lambda: resource.query(query, *args, consistency=Consistency.SEQUENTIAL, at_least=since)
+    )
 
 
 def next_start(keys: list[str], more: bool) -> str | None:

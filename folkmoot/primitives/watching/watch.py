@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cas
 from anyio import sleep
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.client.deadline import NO_DEADLINE, QuotaRetry, Retry
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import FolkmootError, Overloaded, UsageError
@@ -416,7 +416,7 @@ class Watch(Reader[WatchEvent, C]):
         backlog = WatchBacklog(self._resource, self._take_until)
         state = await self.source.present(self.revision, backlog)
         if backlog.pages > 1:
-            await self._confirm_events()
+            await QuotaRetry(self._resource.client).run(self._confirm_events)
         self._take_until(self.revision)
         self._room = self._buffer_max
         return cast("C", self._make_resync(state))

@@ -221,7 +221,7 @@ class Rig:
         self.is_stopping, self.refusal, self.refused = False, None, 0
         enter = Node.__aenter__
         patch.setattr(Node, "__aenter__", lambda node: enter(vars(self).setdefault("node", node)))
-        patch.setattr(background, "_FIRST_SLOW_DELAY_S", 0.02)
+        patch.setattr("folkmoot.core.session.retry._FIRST_SLOW_DELAY_S", 0.02)
         patch.setattr("folkmoot.core.session.retry.FIRST_DELAY_S", 0.02)
         self.cluster = folkmoot.sync.open("memory://").start()
         self.cluster.wait_ready()
