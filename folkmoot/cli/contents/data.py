@@ -29,7 +29,7 @@ from folkmoot.cli.common.data_options import (
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
 from folkmoot.cli.common.value_forms import input_type, raw_option, reader, tagged_option
-from folkmoot.cli.contents.resources import look_up, tell_if_absent
+from folkmoot.cli.contents.resources import look_up, tell_if_absent, tell_if_guessed
 from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
@@ -87,6 +87,8 @@ def get(
             accepts = _equal_to(
                 typed, target, key, "bytes" if raw else codec, input_type(options, None)
             )
+            if kind is None:
+                await tell_if_guessed(target.cluster, options, map_name)
             found = await target.wait_for(key, accepts, wait)
             if found is None and typed is not None:
                 raise Absent(f"{key or map_name!r} did not equal {equals!r} within {wait:g} s")

@@ -272,7 +272,7 @@ async def _check_target(
             )
 
     require("type", info.type_name, section.adapter.type_name)
-    target = section.adapter(cluster, section.name, timeout_s)
+    target = section.adapter(cluster, section.name, timeout_s, section.settings)
     if (settings := await target.settings()) != section.settings:  # only counters have any
         bounds = _bounds(section.settings)
         raise UsageError(

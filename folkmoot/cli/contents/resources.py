@@ -63,7 +63,7 @@ def ls(options: Options, prefix: str, with_size: bool = False, sort: str = "name
         out.table(rows, columns, right=numbers, empty="There is nothing yet.")
         return ExitCode.OK
 
-    return with_cluster(options, use)
+    return with_cluster(options, use, is_bulk=True)
 
 
 def _row(info: ResourceInfo) -> dict[str, object]:
@@ -328,6 +328,15 @@ async def tell_if_absent(cluster: Cluster, options: Options, kind: str, name: st
     """
     if await look_up(cluster, name, options.timeout) is None:
         options.notice(f"there is no {kind} {name!r}")
+
+
+async def tell_if_guessed(cluster: Cluster, options: Options, name: str) -> None:
+    """Print a notice if a command without --kind is about to create a map by watching it."""
+    if await look_up(cluster, name, options.timeout) is None:
+        options.notice(
+            f"there is no map {name!r}; watching it as a map blocks other types under that name "
+            "until this command ends, so pass --kind if it is not one"
+        )
 
 
 async def look_up(cluster: Cluster, name: str, timeout_s: float) -> ResourceInfo | None:

@@ -17,7 +17,7 @@ from folkmoot.cli.common.data_options import (
 )
 from folkmoot.cli.common.options import DataCommand, Options
 from folkmoot.cli.common.value_forms import raw_option, reader, tagged_option
-from folkmoot.cli.contents.resources import tell_if_absent
+from folkmoot.cli.contents.resources import tell_if_absent, tell_if_guessed
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.values import Codec
@@ -58,7 +58,8 @@ def watch(
       revision  removed or expired   key  previous value
       revision  resync               followed by a "state" line for each key
 
-    A resource that does not exist is watched as a map unless you pass --kind.
+    A resource that does not exist is watched as a map unless you pass --kind. While it is watched,
+    no client can use that name for another type.
 
     With --tagged and --json, `old` is omitted if there was no previous value.
     """
@@ -70,7 +71,9 @@ def watch(
 
     async def use(target: Adapter) -> None:
         values = TypedValues("", "bytes") if raw else await target.values(codec)
-        if not values.known:
+        if kind is None:
+            await tell_if_guessed(target.cluster, options, map_name)
+        elif not values.known:
             await tell_if_absent(target.cluster, options, target.type_name, map_name)
         printed = 0
         changes = (

@@ -441,6 +441,13 @@ class Directory(ResourceTable, LeaseCommands):
         return None if resource is None else (resource.id, resource.type_name, resource.codec)
 
     @query
+    @needs("read")
+    def is_placeholder(self, context: ReadContext, name: str) -> bool:
+        """Return whether the resource of that name exists only because it is watched."""
+        resource = self._by_name.get(name)
+        return resource is not None and resource.is_placeholder
+
+    @query
     @for_anybody
     def list(self, context: ReadContext, prefix: str, after: str, limit: int) -> _Rows:
         """List the readable resources whose names have the prefix and sort after `after`."""
