@@ -19,7 +19,8 @@ Read the modules in this order:
 2. `pipeline`, `queries`, `events` and `traffic`: commands, reads and events. Then `resources`,
    `codec_state`, `congestion`, `cancellations` and `error_messages` for their details.
 3. `liveness`: keep-alives, the local deadline, and the detection of a failed server.
-4. `connector`, `addresses`, `own_cluster` and `standby`: server selection and failover.
+4. `connector`, `addresses`, `own_cluster` and `standby`: server selection and failover. Then
+   `renewal` and `refusal`, for changed credentials and refused clients.
 5. `requests`, `claim_states`, `retry` and `timeouts`: bookkeeping for the primitives and the
    driver.
 6. `loan`: the fast path of the blocking API.

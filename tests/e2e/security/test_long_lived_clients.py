@@ -147,3 +147,65 @@ def test_a_session_lost_to_an_expired_token_names_the_token(site, monkeypatch):
         monkeypatch.setattr(AccessControl, "_unix_s", lambda _: 1e12)
         with pytest.raises(folkmoot.FolkmootError, match=r"heartbeat.*token .* expired"):
             wait_until(lambda: not counter.add())
+
+
+def test_a_token_in_the_wrong_place_is_never_printed_or_stored(site, monkeypatch):
+    token, kept = site.run("token issue app"), site.run("token issue app")
+    secret = token.partition(":")[2]
+    lines = ["token issue {}", "access deny {} '*'", "access quota {} --rate 5", "token {}"]
+    lines += ["token revoke {}0", f"token revoke {secret}", "--url {} ls", "--config {} ls"]
+    results = [cli(line.format(token), None) for line in (*lines, "certs issue client {}")]
+    for name in ("TLS_TOKEN_FILE", "TLS_DIRECTORY", "URL"):
+        with monkeypatch.context() as patch:
+            patch.setenv(f"FOLKMOOT_{name}", token)
+            results.append(cli("ls", None))
+            assert secret[:16] not in str(cli("config show", None))
+    assert not [one for one in results if not one.code or secret[:16] in one.out + one.err]
+    assert secret[:16] not in site.run(f"token revoke {token}")
+    assert site.run("token ls").split()[::3] == [hash_secret(kept.encode()).hex()[:12]]
+    files = [one for one in site.directory.rglob("*") if one.is_file()]
+    assert not [one for one in files if secret.encode() in one.read_bytes()]
+
+
+def test_gateway_reports_and_remembers_a_refusal(site, monkeypatch):
+    first, second, other = (site.run(f"token issue {name}") for name in ("shop", "shop", "billing"))
+    site.run("access quota shop --sessions 1")
+    limits = Limits(unverified_tokens=1)
+    gateway = running(site.url, client=ClientConfig.from_environment(), limits=limits)
+    api = site.stack.enter_context(site.portal.wrap_async_context_manager(gateway))
+
+    def status(token):
+        url, headers = f"{api.gateway.address}/v1/counters/c", {"Authorization": f"Bearer {token}"}
+        return httpx.get(url, headers=headers, trust_env=False, timeout=40).status_code
+
+    assert [*map(status, (first, second, other))] == [200, 429, 200]
+    site.run("access quota shop --sessions 2")
+    for remembered_s, expected in ((600, 429), (0, 200)):
+        monkeypatch.setattr("folkmoot.gateway.clients.REFUSED_S", remembered_s)
+        assert status(second) == expected
+
+
+@pytest.mark.parametrize("mode", ["", "--missing", "--replace"])
+def test_export_and_import_wait_for_a_rate_quota(site, monkeypatch, mode):
+    with folkmoot.sync.open() as cluster:
+        cluster.map("a/map").set_many({"x": 1, "y": 2, "z": 3})
+        cluster.tree("a/tree").create("/x/y/z", 1, parents=True)
+        cluster.list("a/list").extend([1, 2])
+        cluster.counter("a/counter", bounds=(0, 9)).add(2)
+    expected, file = site.run("export --prefix a/"), site.directory / "export"
+    file.write_text(expected)
+    site.run("resource delete --prefix a/ --yes")
+    refusals = {}
+
+    def refuse_every_other(self, connection, count, now):
+        refusals[connection] = not refusals.get(connection)
+        text = "client/root has a quota of 1 operations a second: try again in 0.01 s"
+        return folkmoot.LimitExceeded(text) if refusals[connection] else None
+
+    with folkmoot.sync.open() as dashboard, dashboard.counter("a/counter").watch():
+        site.run("access quota root --rate 1000")
+        monkeypatch.setattr(AccessControl, "spend", refuse_every_other)
+        monkeypatch.setattr("folkmoot.core.session.retry.FIRST_DELAY_S", 0.001)
+        site.run(f"import {file.as_posix()} {mode}")
+        assert site.run("export --prefix a/") == expected
+        assert "operations a second" in cli("get a/map x", None).err
