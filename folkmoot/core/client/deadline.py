@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from anyio.lowlevel import checkpoint
 
@@ -15,7 +15,6 @@ from folkmoot.system.context_managers import acyclic_contextmanager
 
 if TYPE_CHECKING:
     from folkmoot.core.client.driver import SessionDriver
-    from folkmoot.core.client.resource import ResourceHandle
 
 R = TypeVar("R")
 
@@ -45,7 +44,7 @@ class Deadline:
         return None if self._at is None else max(at_least, self._at - self._now())
 
     @acyclic_contextmanager
-    def limit(self, message: str, client: SessionDriver[ResourceHandle]) -> Iterator[None]:
+    def limit(self, message: str, client: SessionDriver[Any]) -> Iterator[None]:
         """Cancel the block at the deadline and raise OperationTimeout."""
         with real_time.move_on_after(self.seconds()) as scope:
             yield
@@ -68,7 +67,7 @@ class Retry:
 
     def __init__(
         self,
-        client: SessionDriver[ResourceHandle],
+        client: SessionDriver[Any],
         deadline: Deadline,
         *,
         is_established: bool = True,
@@ -141,7 +140,7 @@ class QuotaRetry(Retry):
 
     __slots__ = ()
 
-    def __init__(self, client: SessionDriver[ResourceHandle]) -> None:
+    def __init__(self, client: SessionDriver[Any]) -> None:
         super().__init__(client, NO_DEADLINE)
 
     def covers(self, error: BaseException) -> bool:

@@ -82,7 +82,7 @@ class Neighbour:
         return errors
 
     async def largest_request(self):
-        value, values = bytes(LIMITS.frame_bytes_max // 1000 - 40), self.cluster.map("billing/m")
+        value, values = bytes(LIMITS.frame_bytes_max // 1000 - 75), self.cluster.map("billing/m")
         return await self.leak(
             lambda name: values.set_many({f"{name}/{key}": value for key in range(1000)}), 1
         )
@@ -95,7 +95,7 @@ BUGS = {
     "locks": r"quota of \d+ resources",
     "watches": r"quota of \d+ watches",
     "data": r"quota of \d+ bytes",
-    "jobs": "is full",
+    "jobs": r"full \(size=",
     "hot_loop": "operations a second",
     "largest_request": r"quota of \d+ bytes",
 }

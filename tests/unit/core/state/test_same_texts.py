@@ -29,6 +29,8 @@ LOCAL = {
     *("STALE_CONTEXT", "wrong_kind", "NotImplementedError"),
     # Only clients and queries use these.
     *("from_wire", "partly_done", "BlockingJob", "QueueStatus", "ListingContext"),
+    # This refuses a connection.
+    "other_identity",
     # These hold Python names.
     *("__all__", "__slots__", "__repr__", "TypeVar", "ParamSpec", "NewType"),
 }
