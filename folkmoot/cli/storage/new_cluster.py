@@ -28,7 +28,7 @@ def _directory_or_index(
         return directory
     if directory.is_dir():
         raise click.BadParameter(f"write ./{text} for the directory, or 0{text} for the log index.")
-    return int(Whole(min=1, max=_INDEX_MAX).convert(text, parameter, context))
+    return int(Whole(min=1, max=_INDEX_MAX).convert(int(text), parameter, context))
 
 
 after_option = click.option(
