@@ -39,7 +39,12 @@ from folkmoot.core.version import __version__
 from folkmoot.offline.member import any_member, replayed, stopped_member
 from folkmoot.offline.reporter import Reporter
 from folkmoot.offline.rescue import cut_for_rescue
+from folkmoot.system import disk
 
+STREAM_REMEDY = (
+    "A backup is read back to verify it, so it cannot be streamed: save it to a file, and then "
+    "compress or send that file"
+)
 _COPY_BYTES = 1 << 20
 
 
@@ -62,6 +67,8 @@ class Saved:
     """The number of entries replayed, committed or not. None for a running cluster's backup."""
     left_out: Sequence[str] = ()
     """A description of each resource or range of entries that was omitted."""
+    is_erased: bool | None = None
+    """Whether all deleted data was erased from the backup, or None if that was not requested."""
 
     def as_data(self) -> dict[str, Any]:
         """Return the JSON form, whose fields are stable across releases."""
@@ -80,6 +87,7 @@ class Saved:
             "key": self.public.id.hex() if self.public else None,
             "log_entries": self.log_entries,
             "left_out": list(self.left_out),
+            **({} if self.is_erased is None else {"erased": self.is_erased}),
         }
 
 
@@ -100,6 +108,8 @@ class SaveTarget:
         self.partial = f"{path.name}.{secrets.token_hex(4)}.partial"
 
     def _refuse_existing(self) -> None:
+        if disk.is_special(self.path):
+            raise UsageError(f"{self.path} is not a regular file. {STREAM_REMEDY}")
         if self.path.exists() and not self._force:
             raise UsageError(f"{self.path} already exists; pass --force to overwrite it")
 
@@ -141,7 +151,7 @@ class SaveTarget:
                 raise  # another disk is full
             raise NoRoomToSave(
                 f"the working copy for {self.path} cannot be written (`snapshot save --work-in DIR`"
-                f" makes it elsewhere): {Exception.__str__(error)}"
+                f" and `recover --to DIR` make it elsewhere): {Exception.__str__(error)}"
             ) from error
         finally:
             shutil.rmtree(path, ignore_errors=True)
@@ -200,12 +210,14 @@ def saved_offline(
     lost: Collection[str] = (),
     encrypt_for: str | None = None,
     work_in: Path | None = None,
+    erase: bool = False,
 ) -> Iterator[Saved]:
     """Save a member's snapshot and the log after it. The file is complete when the block begins.
 
     The log is replayed and compacted in a working copy, inside `work_in` if that is given. The
     entry `before` and all later ones are omitted, as are resources of the types in `lost`.
-    If a machine failed at `before`, acknowledged writes are kept (see `rescue.py`).
+    If a machine failed at `before`, acknowledged writes are kept (see `rescue.py`). With
+    `erase`, deleted data is removed from the backup as far as space allows.
 
     Without `before`, the server must be stopped, and its directory stays locked during the block.
     """
@@ -221,14 +233,17 @@ def saved_offline(
     ):
         left_out = [] if before is None else cut_for_rescue(reporter, member, before)
         entries = member.log_entries
-        left_out += replayed(reporter, member, lost)
+        left_out += replayed(reporter, member, lost, erase=erase)
         archive = member.store.archive()
         assert archive is not None, f"{directory} was compacted to {member.store.compaction}"
         writer = file.begin(archive.encoded, archive.public_key, archive.file_keys)
         _copy(reporter, file, archive, writer)
         counted = anyio.run(read_back, writer)
         file.finish(writer, f"{creator()}, from {directory}", counted)
-        yield Saved(path, writer, counted, file.public, entries, left_out)
+        is_erased = not member.store.snapshot.unerased_files(member.store.compaction.index)
+        yield Saved(
+            path, writer, counted, file.public, entries, left_out, is_erased if erase else None
+        )
 
 
 def _on_its_disk(directory: Path) -> Path:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import attrs
 
+from folkmoot.core.budget.host import fits
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import DirectoryLocked, UsageError
 from folkmoot.core.server.replay import EntryFault, Replay, cut_before
@@ -69,11 +70,13 @@ class StoppedMember:
         return f"the log from entry {first} on, {last + 1 - first} entries"
 
 
-def replayed(reporter: Reporter, member: StoppedMember, lost: Collection[str] = ()) -> list[str]:
+def replayed(
+    reporter: Reporter, member: StoppedMember, lost: Collection[str] = (), *, erase: bool = False
+) -> list[str]:
     """Replay and compact the log. Return a description of each thing that had to be omitted.
 
     `lost` names the types whose state machines are no longer available. Their resources are
-    omitted.
+    omitted. With `erase`, deleted data is removed too, if that leaves space for a backup.
     """
     cut: list[str] = []
     while True:
@@ -83,6 +86,9 @@ def replayed(reporter: Reporter, member: StoppedMember, lost: Collection[str] = 
         except (EntryFault, MachineFault, MachineMissing) as error:
             cut += _leave_out(member, error, lost)
             continue
+        if erase and fits(2 * member.store.snapshot.size_bytes, member.store.free_bytes()):
+            with reporter.progress("erasing deleted data", 0) as bar:
+                bar.finish(replay.erase())
         broken = replay.state.directory.broken.values()
         return [f"{one.describe()}, which is broken: {one.fault}" for one in broken] + cut
 

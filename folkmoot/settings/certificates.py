@@ -78,6 +78,7 @@ def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) ->
     ]
     name = _name(cluster, f"authority of {cluster}")
     made = _certify(name, key, extensions, timedelta(days=days), None)
+    _check_replaceable(directory / AUTHORITY)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write(directory / AUTHORITY_KEY, _pem_of_key(key), mode=0o600)
     _write(directory / AUTHORITY, made.public_bytes(Encoding.PEM))
@@ -111,6 +112,7 @@ def issue(
     lasts = min(timedelta(days=days), left)
     made = _certify(_name(cluster, name), key, extensions, lasts, signer)
     folder = authority / f"{role}-{name}"
+    _check_replaceable(folder / KEY, folder / CERTIFICATE, folder / AUTHORITY)
     folder.mkdir(mode=0o700, exist_ok=True)
     _write(folder / KEY, _pem_of_key(key), mode=0o600)
     _write(folder / CERTIFICATE, made.public_bytes(Encoding.PEM))
@@ -228,6 +230,12 @@ def _now() -> datetime:
 
 def _pem_of_key(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def _check_replaceable(*paths: Path) -> None:
+    for path in paths:
+        if disk.is_special(path):
+            raise UsageError(f"{path} is not a regular file: move it away, and try again")
 
 
 def _write(path: Path, data: bytes, mode: int = 0o644) -> None:

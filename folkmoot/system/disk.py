@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import sys
 from contextlib import suppress
 
@@ -115,6 +116,21 @@ def is_at(descriptor: int, path: StrPath) -> bool:
     with suppress(FileNotFoundError):
         return os.path.samestat(os.fstat(descriptor), os.stat(path))
     return False
+
+
+def is_special(path: StrPath) -> bool:
+    """Whether `path` exists, but a file that is renamed to it would not reach its reader.
+
+    That is so for anything but a regular file. It is also so for the name of a descriptor, such as
+    `/dev/stdout`, even if the shell has redirected that to a regular file.
+    """
+    if not os.path.isfile(path):
+        return os.path.exists(path)
+    while not re.fullmatch(r"/dev/fd|/proc/.+/fd", os.path.realpath(os.path.dirname(path))):
+        if not os.path.islink(path):
+            return False
+        path = os.path.join(os.path.dirname(path), os.readlink(path))
+    return True
 
 
 def try_exchange(one: StrPath, other: StrPath) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import sys
 import tempfile
@@ -133,7 +132,7 @@ def open_output(name: str, stdout: IO[str] | None = None) -> Iterator[IO[bytes]]
     if name == "-":
         yield cast("TextIO", stdout or sys.stdout).buffer
         return
-    if os.path.exists(name) and not os.path.isfile(name):
+    if disk.is_special(name):
         with open(name, "wb") as stream:
             yield stream
         return

@@ -59,6 +59,8 @@ def rotate(options: Options, file: Path) -> None:
     """
     from folkmoot.core.storage.keyring import Keyring
 
+    if disk.is_special(file):
+        raise UsageError(f"{file} is not a regular file: copy the keyring to one, and rotate that")
     Keyring.load(str(file))  # raises if the file is not a keyring
     with _alone_with(file):
         _add_key(options, file, file.read_bytes().rstrip() + b"\n")
@@ -155,6 +157,11 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
                 "key: rescue the resource, and delete it"
             )
         if list(one.storage["bytes_by_key"]) != [wanted]:
+            if one.storage["low"]:
+                return (
+                    f"member {one.node_id} has older files to rewrite, but its disk is low: "
+                    "free some space there"
+                )
             return (
                 f"member {one.node_id} has older files to rewrite: wait, or write something if "
                 "the cluster is idle"

@@ -37,14 +37,28 @@ _decrypt_with = click.option(
 )
 
 
+def _destination(_context: click.Context, _parameter: click.Parameter, name: str) -> Path:
+    if name == "-":
+        from folkmoot.offline.backup import STREAM_REMEDY
+
+        raise click.BadParameter(f"- would be standard output. {STREAM_REMEDY}")
+    return Path(name)
+
+
 @click.group(cls=CliGroup)
 def snapshot() -> None:
     """Save, inspect or restore a backup: the whole cluster state in one file."""
 
 
 @snapshot.command()
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=click.Path(), callback=_destination)
 @click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@click.option(
+    "--erase-deleted",
+    "erase",
+    is_flag=True,
+    help="Leave deleted and overwritten data out of FILE. This can take several times as long.",
+)
 @click.option(
     "--data",
     "directory",
@@ -84,6 +98,7 @@ def save(
     options: Options,
     file: Path,
     force: bool,
+    erase: bool,
     directory: Path | None,
     machines: tuple[str, ...],
     before: int | None,
@@ -94,7 +109,11 @@ def save(
     """Save a backup of a running cluster to FILE.
 
     The backup contains every write acknowledged before the command started. FILE is verified,
-    synced and created atomically. Only its owner can read it.
+    synced and created atomically, so it cannot be a pipe or a device. Only its owner can read it.
+
+    FILE can contain the bytes of deleted values, unless you pass --erase-deleted. If there is too
+    little disk space to erase them all, the command still saves FILE, and says so. With --json, the
+    field "erased" is then false.
 
     After quorum loss, use --data to save the state of one stopped member. This replays its log
     without modifying DIR, so pass the server's --config and --machine options. It needs as much
@@ -134,13 +153,16 @@ def save(
             lost=lost,
             encrypt_for=encrypt_for,
             work_in=work_in,
+            erase=erase,
         ) as saved:
             pass
     elif before is not None or lost or work_in:
         name = "--without-type" if lost else "--work-in" if work_in else "--before"
         raise click.UsageError(f"{name} requires --data: a running cluster is always saved in full")
     else:
-        saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
+        saved = anyio.run(
+            lambda: save_online(options, file, force=force, encrypt_for=encrypt_for, erase=erase)
+        )
     _show_saved(options, file, saved)
     # --before names an entry that a server has applied, so all earlier entries are committed.
     if saved.log_entries and before is None:
@@ -166,6 +188,12 @@ def _show_saved(options: Options, file: Path, saved: Saved) -> None:
     options.out.show(data, text)
     for left in saved.left_out:
         options.notice(f"left out: {left}")
+    if saved.is_erased is False:
+        disk = "the leader's disk" if saved.log_entries is None else "the disk of the working copy"
+        options.notice(
+            f"{file} is complete, but may still contain deleted data: there was no space to erase "
+            f"it all. Free some space on {disk}, and save it again"
+        )
 
 
 @snapshot.command()

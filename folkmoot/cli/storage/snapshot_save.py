@@ -18,9 +18,11 @@ from folkmoot.cli.common.members import across_servers, find_leader
 from folkmoot.cli.common.progress_bar import progress
 from folkmoot.cli.common.server_questions import Conversation, Expected, conversation
 from folkmoot.core.errors import (
+    BadCommand,
     ConnectionLost,
     NoLeader,
     RemoteProtocolError,
+    UsageError,
 )
 from folkmoot.core.snapshot.backups import READ_BYTES_MAX, SILENCE_S
 from folkmoot.core.storage.backups.backup_file import BackupWriter
@@ -47,22 +49,29 @@ _WINDOW = 4
 
 
 async def save_online(
-    options: Options, path: Path, *, force: bool, encrypt_for: str | None = None
+    options: Options,
+    path: Path,
+    *,
+    force: bool,
+    encrypt_for: str | None = None,
+    erase: bool = False,
 ) -> Saved:
     """Save from the leader. On `shared://`, start again if the server changes."""
     return await across_servers(
-        options.url, lambda: _save_once(options, path, force=force, encrypt_for=encrypt_for)
+        options.url,
+        lambda: _save_once(options, path, force=force, encrypt_for=encrypt_for, erase=erase),
     )
 
 
 async def _save_once(
-    options: Options, path: Path, *, force: bool, encrypt_for: str | None
+    options: Options, path: Path, *, force: bool, encrypt_for: str | None, erase: bool
 ) -> Saved:
     with target(path, force=force, encrypt_for=encrypt_for) as file:
         view, leader = await _leader(options)
         address, who = leader.address_from_here, Expected(leader.cluster_id, leader.node_id)
         async with conversation(address, timeout_s=options.timeout, who=who) as talk:
-            writer = _begin(file, talk, await _prepared(options, talk))
+            ready = await _prepared(options, talk, erase=erase)
+            writer = _begin(file, talk, ready)
             with progress(options, "saving", writer.table.size_bytes) as bar:
                 async for number, data in _chunks(talk, writer):
                     file.append(writer, number, data)
@@ -73,7 +82,7 @@ async def _save_once(
         file.finish(
             writer, f"{creator()}, from node {leader.node_id} of cluster {cluster!r}", found
         )
-    return Saved(path, writer, found, file.public)
+    return Saved(path, writer, found, file.public, is_erased=ready["erased"] if erase else None)
 
 
 async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
@@ -101,12 +110,21 @@ def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> Backu
         raise RemoteProtocolError(f"{talk.address}: {Exception.__str__(error)}") from None
 
 
-async def _prepared(options: Options, talk: Conversation) -> dict[str, Any]:
+async def _prepared(options: Options, talk: Conversation, *, erase: bool) -> dict[str, Any]:
     """Wait for a snapshot that covers all acknowledged writes. Return its file table and keys."""
     index = await talk.index_now()
+    arguments = (index, True) if erase else (index,)
     notify_at: float = anyio.current_time() + SAY_AFTER_S
     while True:
-        answer: dict[str, Any] = await talk.ask("snapshot_begin", index)
+        try:
+            answer: dict[str, Any] = await talk.ask("snapshot_begin", *arguments)
+        except BadCommand as error:
+            if not erase:
+                raise
+            raise UsageError(
+                f"--erase-deleted needs Folkmoot 0.9.0 or later on the leader, {talk.address}: "
+                "upgrade it, or stop a member and pass its directory with --data"
+            ) from error
         if answer["phase"] == "ready":
             return answer
         if anyio.current_time() >= notify_at:
@@ -156,6 +174,7 @@ def saved_offline(
     lost: Collection[str] = (),
     encrypt_for: str | None = None,
     work_in: Path | None = None,
+    erase: bool = False,
 ) -> AbstractContextManager[Saved]:
     """Call `backup.saved_offline` with the command line's settings."""
     return backup.saved_offline(
@@ -169,4 +188,5 @@ def saved_offline(
         lost=lost,
         encrypt_for=encrypt_for,
         work_in=work_in,
+        erase=erase,
     )
