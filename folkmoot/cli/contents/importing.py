@@ -23,6 +23,10 @@ from folkmoot.primitives.values.json_form import to_form
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
 
+_UNDER_ANOTHER_NAME = (
+    'under another name (pass --into NAME, or edit the "resource" field if the file has several)'
+)
+
 
 async def plain_section(target: Adapter, codec: str | None) -> Section:
     """Describe the target of a plain file."""
@@ -154,7 +158,8 @@ class Import:
         """Import the file's only resource under another name."""
         if len(self.sections) != 1:
             raise UsageError(
-                f"--into needs a file with one resource; this has {len(self.sections)}"
+                f"--into needs a file with one resource; this has {len(self.sections)}: "
+                'to rename one of them, edit its "resource" field'
             )
         self.sections[0].name, self._prefixes = name, []
 
@@ -223,7 +228,7 @@ class Import:
             if left := section.count - section.outcome["added"]:
                 self._notify(
                     f"{target} keeps its current contents in place of {left:,} of the file's "
-                    "entries: to compare them, import a copy with --into NAME"
+                    f"entries: to compare them, import a copy {_UNDER_ANOTHER_NAME}"
                 )
 
     def _replacement(self, target: Adapter, number: int) -> Replacement | None:
@@ -268,7 +273,8 @@ async def _check_target(
         if found != wanted:
             raise UsageError(
                 f"{section.name!r} exists with {what} {found}, but the import has {wanted}: "
-                "delete the resource first, or import under another name"
+                f"to keep both, import it {_UNDER_ANOTHER_NAME}. Delete the resource only if you "
+                "do not need its present contents"
             )
 
     require("type", info.type_name, section.adapter.type_name)
@@ -278,7 +284,7 @@ async def _check_target(
         raise UsageError(
             f"{target} has bounds {_bounds(settings)}, but the import has {bounds}: run "
             f"`folkmoot configure {shlex.quote(section.name)} bounds={bounds}` first, or import "
-            "under another name"
+            f"it {_UNDER_ANOTHER_NAME}"
         )
     is_opaque = section.codec is None and section.encoding == "bytes"
     if first is None or is_opaque or not ((stored := await target.samples(1)) or info.codec):

@@ -77,7 +77,12 @@ def oldest_release(level: int) -> str:
 
 def lacks_newest_level(version: str) -> bool:
     """Return whether a release, such as "0.6.0", is too old for the newest feature level."""
-    own, needed = (one.split(".")[:2] for one in (version, RELEASES[max(RELEASES)].version))
+    return lacks_level(version, max(RELEASES))
+
+
+def lacks_level(version: str, level: int) -> bool:
+    """Return whether a release is too old for a feature level."""
+    own, needed = (one.split(".")[:2] for one in (version, RELEASES[level].version))
     return [*map(int, own)] < [*map(int, needed)]
 
 

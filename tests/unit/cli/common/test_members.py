@@ -73,3 +73,10 @@ def test_a_member_that_has_just_moved_is_shown_where_it_says_that_it_is() -> Non
 def test_a_member_is_not_to_be_given_a_keyring_that_lacks_its_key(known: str, advice: str) -> None:
     storage = {"key": "b", "bytes_by_key": {"plain": 5, "b": 5}}
     assert advice in unfinished(view(answer(1, "leader", 2) | {"storage": storage}), "a", [*known])
+
+
+@pytest.mark.parametrize(("is_low", "advice"), [(False, "wait"), (True, "free some space")])
+def test_a_key_rotation_on_a_low_disk_asks_for_space(is_low, advice):
+    storage = {"storage": {"key": "b", "bytes_by_key": {"a": 5, "b": 5}, "low": is_low}}
+    members = [answer(number, "follower", 2) | storage for number in (1, 2, 3)]
+    assert advice in unfinished(view(*members), "b", ["a", "b"])

@@ -72,3 +72,17 @@ def test_a_write_during_the_import_stays(shell, application, monkeypatch):
     monkeypatch.setattr(StoredAsMap, "_absent", overtaken)
     assert added(shell, export_of("map", PAIRS, codec="msgpack")) == 1
     assert dict(application.map("r").items()) == {"/a": 2, "/a/b": 1, "/c": 2}
+
+
+def test_the_remedy_for_another_codec_keeps_newer_writes(shell, application):
+    for name in "a", "b":
+        application.map(name, codec="json").set("old", 1)
+    text = shell("export --all")
+    for name in "a", "b":
+        application.delete(name)
+    application.map("b", codec="msgpack").set("new", 2)
+    error = shell("import - --missing", 2, stdin=text)
+    assert "line 4" in error
+    assert 'edit the "resource" field' in error
+    shell("import - --missing", stdin=text.replace('"resource": "b"', '"resource": "copy"'))
+    assert [shell(f"keys {name}") for name in ("a", "b", "copy")] == ["old", "new", "old"]
