@@ -1,7 +1,7 @@
 """The manual's way to erase deleted data leaves none in the backup or the restored directory."""
 
 import json
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -36,7 +36,7 @@ def has_secret(*paths):
 @pytest.mark.parametrize("source", ["", "--data data"])
 def test_deleted_data_is_erased(server, source):
     cluster, url, stop = server
-    customers, jobs = cluster.map("customers"), cluster.queue("jobs")
+    customers, jobs = cluster.map("customers"), cluster.queue("jobs", attempts=1)
     customers.set_many({"secret key": "secret", "kept expiry": "secret", **LIVE}, ttl=3600)
     customers.set("overwritten", "secret")
     cluster.map("secret map").set("key", "secret")
@@ -44,6 +44,9 @@ def test_deleted_data_is_erased(server, source):
     cluster.list("list").append("secret")
     cluster.set("set").add("secret")
     jobs.put("secret")
+    jobs.put("secret dead letter")
+    cluster.map("history", history=10).set("key", "secret")
+    cluster.topic("topic").publish("secret")
     cli("snapshot save earlier.fm", url=url)
     customers.delete("secret key")
     customers.modify("kept expiry", lambda _: 1)
@@ -54,6 +57,12 @@ def test_deleted_data_is_erased(server, source):
     cluster.set("set").clear()
     with jobs.take():
         pass
+    with suppress(KeyError), jobs.take():
+        raise KeyError
+    assert jobs.discard() == 1
+    cluster.map("history").delete("key")
+    cluster.map("history").configure(history=0)
+    cluster.delete("topic")
     cluster.close()  # a session keeps the results that its client has not acknowledged
     if source:
         stop()
