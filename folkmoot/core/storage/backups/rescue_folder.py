@@ -42,6 +42,10 @@ SUBDIR = layout.RESCUE_DIR
 SMALL_PARTS_MAX = 8
 """This many small parts in a row are concatenated."""
 _SMALL_PARTS_PER_SEGMENT = 8
+_SHRINK_STEPS = 8
+"""The log between two restore points is limited to the past's space divided by this number, so that
+dropping the oldest point on a small disk leaves later ones.
+"""
 _FOR_FAULT = re.compile(layout.FAULT_MANIFEST_PATTERN)
 _FOR_PAST = re.compile(layout.PAST_MANIFEST_PATTERN)
 
@@ -91,11 +95,11 @@ class RescueFolder:
             self._for_past, self._parts = read_past(self._files, current, names)
         self._sweep(current)
 
-    def extend_past(self, current: Manifest, index: int, *, can_keep: bool) -> None:
+    def extend_past(self, current: Manifest, index: int, bytes_max: int) -> None:
         """Preserve the log up to `index`. Call this before installing the snapshot at that index.
 
-        `can_keep` says whether the disk has space for any past, and the current snapshot and that
-        log use the current encryption key. If not, all `.past` restore points are dropped instead.
+        `bytes_max` is the space that the past may take. If there is none, all `.past` restore
+        points are dropped instead.
         """
         if self._key is None or index == current.compaction.index:
             return
@@ -104,8 +108,8 @@ class RescueFolder:
         if key != self._key or not follows:
             self.keep_past(current, is_wanted=True)
         try:
-            if can_keep:
-                self._add_past(current, index, key)
+            if bytes_max > 0:
+                self._add_past(current, index, key, bytes_max)
             else:
                 self._for_past, self._parts = {}, []
         finally:
@@ -134,9 +138,10 @@ class RescueFolder:
         oldest = min(self._for_past, default=math.inf)
         self._parts = [part for part in self._parts if part.first_index > oldest]
 
-    def _add_past(self, current: Manifest, index: int, key: str) -> None:
+    def _add_past(self, current: Manifest, index: int, key: str, bytes_max: int) -> None:
         start, reach_bytes = current.compaction.index, self._reach_bytes(current)
-        if not self._for_past or 2 * self._log_bytes_after(max(self._for_past)) >= reach_bytes:
+        spacing_bytes = min(reach_bytes / 2, bytes_max / _SHRINK_STEPS)
+        if not self._for_past or self._log_bytes_after(max(self._for_past)) >= spacing_bytes:
             point = replay_manifest(current, start + 1)
             self._preserve((name, link_name(name), None) for name in file_names(point.files))
             self._write(self._past_name(start), encode_manifest(point))

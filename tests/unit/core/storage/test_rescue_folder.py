@@ -149,14 +149,17 @@ def test_the_past_gives_way_before_the_disk_is_low_and_then_returns(caplog):
 def test_on_a_small_disk_the_past_shrinks_and_warns_once(caplog):
     world = started(attrs.evolve(CONFIG, reserve_bytes=1 << 20))
     files = world[1].files
-    writes = [write_and_compact(world, "x" * 1000) for _ in range(40)]
+    for _ in range(40):
+        write_and_compact(world, "x" * 1000)
     points = restore_points(files)
     files.capacity_bytes = files._used_bytes() + (5 << 18) + CONFIG.log_room_bytes - 1000
     world.run(2.0)
     assert restore_points(files) == points[1:]
+    files.capacity_bytes -= REACH_BYTES  # less is left than two points at the usual spacing need
+    writes = [write_and_compact(world, "x" * 1000) for _ in range(20)]
     for _ in range(40):
         writes.append(write_and_compact(world, "x" * 1000))
-        index, digest = writes[-5]
+        index, digest = writes[-2]
         assert digest_before(world, index) == digest
     assert caplog.text.count("drops its oldest restore points") == 1
     assert not world[1].events(PastUnavailable)
