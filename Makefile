@@ -46,7 +46,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-long test-rotating test-sim test-lowest verify fix bench soak sim fuzz docs notes clean
-.PHONY: bugs seeds programs inputs mutants load evidence dist-check constraints
+.PHONY: model-check bugs seeds programs inputs mutants load evidence dist-check constraints
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' Makefile
@@ -133,6 +133,9 @@ sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, 
 .PHONY: procedures
 procedures: $(STAMP) ## run random sequences of recovery procedures: FIRST=n, SEEDS=m
 	$(BIN)/python -m tests.search.procedures $(if $(FIRST),--first $(FIRST)) $(if $(SEEDS),--seeds $(SEEDS)) $(ARGS)
+
+model-check: $(TEST) ## visit every state of three Raft servers in small scopes: ARGS=votes selects one
+	$(BIN)/python -m tests.search.model $(ARGS)
 
 programs: $(STAMP) ## run random programs against the API: SEEDS=m or SECONDS=s runs many, SEED=n one
 	$(BIN)/python -m tests.search.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
