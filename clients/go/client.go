@@ -137,11 +137,20 @@ func timedCall[T any](ctx context.Context, c *Client, r request) (T, time.Time, 
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	var untrusted certificateErrors
+	unanswered := false
 	for failures := 0; ; failures++ {
 		sent := time.Now()
 		result, err := attempt[T](ctx, c, c.route(c.current.Load()), r)
 		var e *Error
-		if !errors.As(err, &e) || !temporary(e) || e.Applied != "no" && !r.repeatable || untrusted.persist(c, err) {
+		if !errors.As(err, &e) {
+			return result, sent, err
+		}
+		// A refusal says nothing about an earlier attempt, unless it shows that nothing is held.
+		unanswered = unanswered || e.Applied == "unknown"
+		if unanswered && e.Applied == "no" && !errors.Is(e, ErrHeld) && !errors.Is(e, ErrLost) {
+			e.Applied = "unknown"
+		}
+		if !temporary(e) || e.Applied != "no" && !r.repeatable || untrusted.persist(c, err) {
 			return result, sent, err
 		}
 		if !pause(ctx, failures) {

@@ -299,3 +299,18 @@ func TestBadInputFailsAtOnce(t *testing.T) {
 	_, _, err = NewMap[int](connect(gateway+"/v1"), name).Get(ctx, "k")
 	equal(t, errors.As(err, &problem) && problem.Code == "unknown_route", true)
 }
+
+func TestARefusedRetryLeavesTheOutcomeUnknown(t *testing.T) {
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if requests.Add(1) == 1 {
+			panic(http.ErrAbortHandler)
+		}
+		w.WriteHeader(403)
+		io.WriteString(w, `{"status": 403, "code": "permission_denied", "applied": "no"}`)
+	}))
+	defer server.Close()
+	_, err := connect(server.URL).NewLease(ctx, ttl)
+	fails(t, err, ErrOutcomeUnknown)
+	equal(t, requests.Load(), 2)
+}

@@ -35,17 +35,19 @@ class Call:
         return self.client.cluster
 
     @acyclic_contextmanager
-    def interruptible(self, applied: Applied = "no") -> Iterator[None]:
+    def interruptible(self, applied: Applied = "no", *, withdraws: bool = False) -> Iterator[None]:
         """Cancel the block and raise Problem if the caller disconnects or the gateway stops.
 
         `applied` tells the caller whether an operation that was cancelled midway has taken effect.
+        If the block `withdraws` its operation, that is unknown while the cluster is unreachable.
         """
         if self.disconnected.done() or self.gateway.interruptions.is_stopping:
             raise self.interruption()
         with self.gateway.interruptions.scope(self.disconnected) as scope:
             yield
         if scope.cancelled_caught:
-            raise self.interruption(applied)
+            is_cut_off = self.cluster.state is not folkmoot.ConnectionState.CONNECTED
+            raise self.interruption("unknown" if withdraws and is_cut_off else applied)
 
     def interruption(self, applied: Applied = "no") -> Problem:
         """Return the problem for a request that was interrupted."""

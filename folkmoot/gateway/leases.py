@@ -18,8 +18,9 @@ import folkmoot
 from folkmoot.api import detached_grants
 from folkmoot.api.detached_grants import DetachedGrant
 from folkmoot.core.diagnostics.unapplied import report_unapplied
+from folkmoot.core.errors import Applied
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.problems import Problem, grant_lost, invalid
+from folkmoot.gateway.problems import Problem, applied_of, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
 from folkmoot.system.context_managers import acyclic_contextmanager
 
@@ -80,12 +81,12 @@ class Acquisition(Generic[S]):
         """Wait for the grant, and return it with the ID and validity for the HTTP response."""
         call, options, began = self.call, self.options, time.monotonic()
         ttl_s = None
-        with call.client.waiters.hold(options.wait_s > 0), call.interruptible():
+        with call.client.waiters.hold(options.wait_s > 0), call.interruptible(withdraws=True):
             if options.lease_id is None:
                 ttl_s = capped(call, options.ttl_s, DEFAULT_TTL_S)
                 lease, subject = await self._with_own_lease(ttl_s)
             else:
-                with repeatable():
+                with repeatable(applied="no"):
                     lease = await call.cluster.find_lease(options.lease_id)
                 subject = await self.obtain(lease, options.wait_s)
             grant = self.detach(subject, lease, ttl_s)
@@ -117,7 +118,7 @@ class Acquisition(Generic[S]):
 
     async def _attempt(self, ttl_s: float, wait_until: float) -> tuple[folkmoot.Lease, S]:
         cluster = self.call.cluster
-        with repeatable():
+        with repeatable(applied="no"):
             lease = await cluster.lease(ttl_s)
         wait_s = max(0.0, wait_until - time.monotonic())
         renewals = None
@@ -167,14 +168,16 @@ async def acquire(
     async def obtain(lease: folkmoot.Lease, wait_s: float) -> G:
         try:
             return await request(timeout=wait_s, lease=lease, keep_place=options.keep_place)
-        except folkmoot.OperationTimeout:
+        except folkmoot.OperationTimeout as error:
             if call.cluster.state is not folkmoot.ConnectionState.CONNECTED:
                 raise
             advice = "retry, or pass a longer `wait`"
-            if options.keep_place:
+            if error.applied != "no":
+                advice = "it may have been granted as the wait ended, so repeat the same request"
+            elif options.keep_place:
                 advice = "the lease keeps its place, so poll again"
             detail = f"{refusal} (wait={options.wait_s:g}): {advice}"
-            raise Problem(409, "not_granted", detail) from None
+            raise Problem(409, "not_granted", detail, applied=applied_of(error)) from None
 
     detach = partial(detached_grants.detach, call.cluster, **details)
     grant, leased = await Acquisition(call, options, obtain, detach).run()
@@ -202,12 +205,21 @@ def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) 
 
 
 @acyclic_contextmanager
-def repeatable() -> Iterator[None]:
-    """Report an unknown outcome as `Unavailable`, for a command that is safe to repeat."""
+def repeatable(applied: Applied = "maybe") -> Iterator[None]:
+    """Report an unknown outcome as `Unavailable`, for a command that is safe to repeat.
+
+    Pass `applied="no"` if the command only reads, or only prepares the request's real work.
+    """
     try:
         yield
     except folkmoot.OutcomeUnknown as error:
-        raise folkmoot.Unavailable("the cluster did not answer in time: retry") from error
+        raise _unanswered(applied) from error
+
+
+def _unanswered(applied: Applied) -> folkmoot.Unavailable:
+    error = folkmoot.Unavailable("the cluster did not answer in time: retry")
+    error.applied = applied
+    return error
 
 
 def _round_down(seconds: float) -> float:

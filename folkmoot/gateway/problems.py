@@ -105,18 +105,32 @@ def problem_of(error: Exception) -> Problem:
     An unexpected exception becomes a 500 without details. Its outcome is reported as unknown,
     because a write may already have been applied.
     """
+    problem = _problem_of(error)
+    # A lost grant's "maybe" is about a block's earlier writes, and a request has no block. Only
+    # reads decode stored values.
+    is_about_request = not isinstance(error, folkmoot.GrantLost | folkmoot.DecodeError)
+    if isinstance(error, folkmoot.FolkmootError) and is_about_request:
+        problem.document["applied"] = applied_of(error)
+    return problem
+
+
+def applied_of(error: folkmoot.FolkmootError) -> Applied:
+    """Return an error's `applied` in the gateway's terms."""
+    return "unknown" if error.applied == "maybe" else error.applied
+
+
+def _problem_of(error: Exception) -> Problem:
     match error:
         case Problem():
             return error
         case HTTPException():
             return no_route((error.headers or {}).get("Allow", ""))
         case folkmoot.LeaseLost():
-            return Problem(410, error.code, _LEASE_LOST)
+            return Problem(410, error.code, _LEASE_LOST, applied=applied_of(error))
         case folkmoot.BadCommand() if NEEDS_UPGRADE in str(error):
             return Problem(501, "needs_upgrade", _NEEDS_UPGRADE)
         case folkmoot.GrantLost() | folkmoot.NotHeld():
             return grant_lost(str(error))
-        # Only reads decode stored values, so this error is reported as not applied.
         case folkmoot.DecodeError():
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
         case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
@@ -125,8 +139,7 @@ def problem_of(error: Exception) -> Problem:
             return _limit_exceeded(str(error), error.code)
         case folkmoot.FolkmootError():
             status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
-            applied: Applied = "unknown" if error.applied == "maybe" else error.applied
-            return Problem(status, error.code, str(error), applied=applied)
+            return Problem(status, error.code, str(error))
     return Problem(500, "internal", "the gateway failed: see its log", applied="unknown")
 
 

@@ -115,12 +115,19 @@ export class Transport {
   async call<T>(request: Request, limitMs = this.timeoutMs): Promise<{ body: T; sent: number }> {
     const end = performance.now() + limitMs;
     const checkCertificate = this.certificateCheck();
+    let isUnanswered = false;
     for (let failures = 0; ; failures++) {
       const sent = performance.now();
       const attemptMs = Math.min(request.attemptMs ?? Infinity, limitMs / 2, end - sent);
       try {
         return { body: await this.attempt<T>(request, attemptMs), sent };
       } catch (error) {
+        if (error instanceof FolkmootError) {
+          // A refusal says nothing about an earlier attempt, unless it shows that nothing is held.
+          isUnanswered ||= error.applied === "unknown";
+          const isSettled = error.code === "not_granted" || error.status === 410;
+          if (isUnanswered && error.applied === "no" && !isSettled) markUnknown(error);
+        }
         if (!isTemporary(error) || (error.applied !== "no" && !request.repeatable)) throw error;
         checkCertificate(error);
         await pause(failures, request.signal);
@@ -264,4 +271,9 @@ export function backoffMs(failures: number): number {
 /** Encodes a name or key. URL parsers would remove "", "." and "..". */
 export function segment(name: string): string {
   return ["", ".", ".."].includes(name) ? `,${name}` : encodeURIComponent(name);
+}
+
+function markUnknown(error: FolkmootError): void {
+  const message = error.message.replace(/applied: no\)$/, "applied: unknown)");
+  Object.assign(error, { applied: "unknown", message });
 }

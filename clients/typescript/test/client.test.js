@@ -260,3 +260,12 @@ it("the signal does not wait for the timer", async () => {
   assert(signal.aborted);
   assert.throws(() => signal.throwIfAborted(), { code: "lease_lost" });
 });
+
+it("a refused retry leaves the outcome unknown", async (t) => {
+  let requests = 0;
+  const url = await serve(t, (_, response) => {
+    if (++requests === 1) return response.destroy();
+    response.writeHead(403).end(JSON.stringify({ status: 403, code: "permission_denied", detail: "", applied: "no" }));
+  });
+  await assert.rejects(new Client(url).lease(), { code: "permission_denied", applied: "unknown" });
+});

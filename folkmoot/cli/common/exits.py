@@ -109,6 +109,9 @@ class Failure(NamedTuple):
     """Whether the operation has changed anything: "no", "maybe" or "yes"."""
 
 
+_NOTHING_APPLIED = (ExitCode.UNAVAILABLE, ExitCode.NOT_GRANTED, ExitCode.DENIED)
+"""The exit codes that promise that nothing has changed."""
+_CHECK_STATE = "check the state before you retry"
 _CHECK_URL = (
     "check that the cluster is running and that --url or FOLKMOOT_URL is correct; `folkmoot up` "
     "starts a local cluster"
@@ -220,7 +223,7 @@ def after_change(failure: Failure, applied: errors.Applied) -> Failure:
     return failure._replace(
         exit_code=ExitCode.OUTCOME_UNKNOWN,
         message=f"{failure.message}; before that, {done}",
-        hint="check the state before you retry",
+        hint=_CHECK_STATE,
         applied=applied,
     )
 
@@ -244,6 +247,9 @@ def failure_of(error: BaseException) -> Failure | None:
             for kind, exit_code, hint in _TABLE:
                 if isinstance(leaf, kind):
                     message = Exception.__str__(leaf)
+                    if leaf.applied == "maybe" and exit_code in _NOTHING_APPLIED:
+                        code = ExitCode.OUTCOME_UNKNOWN
+                        return Failure(code, leaf.code, message, _CHECK_STATE, leaf.applied)
                     own = _hint_for_cause(message, exit_code) or leaf.hint
                     return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:

@@ -38,7 +38,7 @@ async def create_lease(
 @router.get("/{id}")
 async def get_lease(call: Caller, id: LeaseId) -> LeaseState:
     """Look up how long a lease lasts, without renewing it."""
-    with repeatable():
+    with repeatable(applied="no"):
         return _state(call, await call.cluster.find_lease(id))
 
 

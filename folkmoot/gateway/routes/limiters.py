@@ -1,6 +1,5 @@
 """Rate limiters."""
 
-from contextlib import suppress
 from typing import Annotated
 
 from fastapi import Query
@@ -52,7 +51,7 @@ async def acquire_rate(
 async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: float) -> None:
     try:
         await limiter.acquire_nowait(count)
-        return
+        return None
     except folkmoot.Unavailable as error:
         if isinstance(error.__cause__, folkmoot.OutcomeUnknown):  # permits may have been used
             raise error.__cause__ from None
@@ -61,12 +60,11 @@ async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: 
         delay_s = error.retry_after or 0
     if delay_s <= wait:
         # A cancelled wait does not always return its reserved permits, so its outcome is unknown.
-        with (
-            call.client.waiters.hold(),
-            call.interruptible("unknown"),
-            suppress(folkmoot.OperationTimeout),
-        ):
-            await limiter.acquire(count, timeout=wait)
-            return
+        with call.client.waiters.hold(), call.interruptible("unknown"):
+            try:
+                return await limiter.acquire(count, timeout=wait)
+            except folkmoot.OperationTimeout as error:
+                if error.applied != "no":
+                    raise
     detail = f"rate limiter {limiter.name!r} has too few permits: retry in {delay_s:g} s"
     raise Problem(429, "rate_limited", detail, retry_after=delay_s)

@@ -291,3 +291,33 @@ async def test_cluster_that_is_not_upgraded(api, monkeypatch):
         assert problem(response) == (501, "needs_upgrade", "no")
         assert "upgrade all servers" in response.json()["detail"]
     await api.ok("PUT maps/m/keys/k", 1)
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "code"),
+    [
+        (folkmoot.LockTimeout, 409, "not_granted"),
+        (folkmoot.LimitExceeded, 429, "limit_exceeded"),
+        (folkmoot.LeaseLost, 410, "lease_lost"),
+    ],
+)
+async def test_an_unconfirmed_acquisition_is_reported_as_unknown(
+    api, monkeypatch, error, status, code
+):
+    async def fail(*args, **options):
+        failure = error("unconfirmed")
+        failure.applied = "maybe"
+        raise failure
+
+    monkeypatch.setattr(folkmoot.Lock, "acquire", fail)
+    response = await api.post(f"locks/l/acquire?lease={await new_lease(api)}")
+    assert problem(response) == (status, code, "unknown")
+
+
+async def test_an_unanswered_renewal_is_reported_as_unknown(api, monkeypatch):
+    async def fail(*args, **options):
+        raise folkmoot.OutcomeUnknown("no answer")
+
+    monkeypatch.setattr(folkmoot.Lease, "renew", fail)
+    response = await api.post(f"leases/{await new_lease(api)}/renew")
+    assert problem(response) == (503, "unavailable", "unknown")
