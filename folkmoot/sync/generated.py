@@ -1631,6 +1631,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
     def keep(self, grant: Grant | None, permits: int, *, timeout: Duration | None = None) -> None:
         """Release some of a grant's permits and keep the rest.
 
+        `grant.part` drops at once. It is restored only if the call certainly had no effect.
+
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             permits: Number of permits to keep, at least 1.

@@ -184,6 +184,7 @@ HELD_BY = {
     # Invariants of the primitives' client-side classes.
     "Claim": "tests/unit/primitives/grants/test_guarded_grant.py",
     "LeaseState": "tests/unit/primitives/grants/test_leases.py",
+    "Sent": "tests/contracts/outcomes/test_edges.py",
     "Watch": _WATCHES,
     "_Race": "tests/unit/api/test_wait_any.py",
 }

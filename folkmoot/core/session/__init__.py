@@ -21,8 +21,8 @@ Read the modules in this order:
 3. `liveness`: keep-alives, the local deadline, and the detection of a failed server.
 4. `connector`, `addresses`, `own_cluster` and `standby`: server selection and failover. Then
    `renewal` and `refusal`, for changed credentials and refused clients.
-5. `requests`, `claim_states`, `retry` and `timeouts`: bookkeeping for the primitives and the
-   driver.
+5. `requests`, `claim_states`, `lease_states`, `outcomes`, `retry` and `timeouts`: bookkeeping for
+   the primitives and the driver.
 6. `loan`: the fast path of the blocking API.
 
 See also docs/internals/client.md and docs/internals/sessions.md.

@@ -33,6 +33,8 @@ class Input(StrEnum):
     GRANT = auto()
     GIVE_UP = auto()
     """The caller stopped acquiring, or the grant is withdrawn unused."""
+    REQUEST_AGAIN = auto()
+    """A call that still waits for some of a lease's locks must request all of them again."""
     RELEASE = auto()
     LEAVE = auto()
     """The claim's `with` block ended."""
@@ -50,9 +52,7 @@ class Input(StrEnum):
     TRANSACTION_APPLIED = auto()
     TRANSACTION_REFUSED = auto()
     TRANSACTION_UNKNOWN = auto()
-    """The caller stopped waiting for the releasing transaction, and may think it holds the
-    grant.
-    """
+    """The releasing transaction was sent, and its caller got no answer."""
 
 
 class Effect(StrEnum):
@@ -92,7 +92,11 @@ _WHILE_GRANTED: dict[Input, Transition] = {
 
 TRANSITIONS: dict[State, dict[Input, Transition]] = {
     State.WAITING: {**_UNTIL_RELEASED, Input.GRANT: (State.HELD, ())},
-    State.HELD: {**_WHILE_GRANTED, Input.TRANSACTION_BEGUN: (State.IN_TRANSACTION, ())},
+    State.HELD: {
+        **_WHILE_GRANTED,
+        Input.TRANSACTION_BEGUN: (State.IN_TRANSACTION, ()),
+        Input.REQUEST_AGAIN: (State.WAITING, ()),
+    },
     State.REVOKED: _WHILE_GRANTED,
     State.KEPT: {
         **_WHILE_GRANTED,
@@ -116,14 +120,15 @@ TRANSITIONS: dict[State, dict[Input, Transition]] = {
     State.LOST: {Input.KEEP_FAILED: (State.LOST, (Effect.CORRECT,))},
 }
 
-_STALE = frozenset({Input.GRANT, Input.SETTLE})
+_STALE = frozenset({Input.GRANT, Input.SETTLE, Input.REQUEST_AGAIN})
 IGNORED: dict[State, frozenset[Input]] = {
     State.WAITING: frozenset(Input) - {Input.GRANT, *_UNTIL_RELEASED},
-    State.HELD: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_REFUSED},
+    State.HELD: (_STALE - {Input.REQUEST_AGAIN}) | {Input.KEEP_FAILED, Input.TRANSACTION_REFUSED},
     State.REVOKED: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED},
     State.KEPT: _STALE | {Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED},
     State.IN_TRANSACTION: _STALE | {Input.KEEP_FAILED, Input.TRANSACTION_BEGUN},
-    State.RELEASING: frozenset({Input.GRANT, Input.RELEASE, Input.LEAVE, Input.REVOKE, Input.KEEP})
+    State.RELEASING: (_STALE - {Input.SETTLE})
+    | {Input.RELEASE, Input.LEAVE, Input.REVOKE, Input.KEEP}
     | {Input.DETACH, Input.TRANSACTION_BEGUN, Input.TRANSACTION_REFUSED, Input.TRANSACTION_UNKNOWN},
     State.RELEASED: frozenset(Input) - {Input.TRANSACTION_UNKNOWN, Input.KEEP_FAILED},
     State.LOST: frozenset(Input) - {Input.KEEP_FAILED},

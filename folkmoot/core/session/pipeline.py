@@ -235,6 +235,11 @@ class Command(SentOperation):
         """The size that counts against the frame limit."""
         return len(self.body) + self.surplus
 
+    @property
+    def may_be_applied(self) -> bool:
+        """Whether the command was sent and not refused."""
+        return self.sequence > 0 and (self.error is None or self.error.applied != "no")
+
     def describe(self) -> str:
         """Name the command's resource or transaction, for error messages."""
         if not self.together or self is not self.together[0]:

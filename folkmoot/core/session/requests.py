@@ -238,7 +238,7 @@ class RequestTable:
 
     def _session_ended(self, ending: Ending) -> None:
         for request in self.all():
-            if self._is_queued(request.call):
+            if self.is_queued(request.call):
                 continue  # issued after a process stall, so it belongs to the next session
             if request.reopens and ending.cause == EXPIRED:
                 request.call, request.needs_undo = None, False
@@ -250,8 +250,9 @@ class RequestTable:
 
     def _may_exist(self, request: Request) -> bool:
         call = request.call
-        is_sent = call is not None and call.sequence > 0 and call.error is None
-        return request.needs_undo or is_sent or self._is_queued(call)
+        is_sent = call is not None and call.may_be_applied
+        return request.needs_undo or is_sent or self.is_queued(call)
 
-    def _is_queued(self, call: Command | None) -> bool:
+    def is_queued(self, call: Command | None) -> bool:
+        """Return whether a command is waiting to be sent."""
         return call is not None and call.number in self._pipeline.outbox

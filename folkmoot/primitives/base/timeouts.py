@@ -19,6 +19,7 @@ HOLDER_QUERY_LEAD_S = 0.25
 """How long before its timeout a waiter queries the holders. A short wait queries at its
 midpoint.
 """
+WITHDRAWN = ", and the request was withdrawn"
 _TYPES_WITH_HOLDERS = frozenset({"lock", "read_write_lock", "semaphore"})
 
 
@@ -65,8 +66,8 @@ class TimedWait:
     def error(self, kind: type[OperationTimeout], title: str, why: str) -> OperationTimeout:
         """Build the timeout error. A non-empty `why` replaces the description of the holders."""
         text = (
-            f"{title} was not granted in time (timeout={round(self.timeout_s, 3):g}), "
-            f"and the request was withdrawn{why or self._holders()}"
+            f"{title} was not granted in time (timeout={round(self.timeout_s, 3):g})"
+            f"{WITHDRAWN}{why or self._holders()}"
         )
         # The error is also a UsageError only while the caller's earlier grant is still held,
         # because code that catches UsageError may assume that it has the lock.

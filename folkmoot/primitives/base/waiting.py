@@ -14,6 +14,7 @@ from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import (
+    CommandError,
     FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
@@ -23,6 +24,8 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.choice import next_request
 from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session import outcomes
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
@@ -80,12 +83,15 @@ class _Wait(Request):
         self._abandon = abandon
         self._result = Waiter[Answer]()
 
-    async def run(self, operation: Any, args: Sequence[object], left: Deadline) -> Answer | None:
+    async def run(
+        self, operation: Any, args: Sequence[object], left: Deadline, sent: Sent
+    ) -> Answer | None:
         """Send `operation(request, *args)` and return its answer, or None at the deadline."""
         self._client.check_alone(f"waiting for {self._title}")
         requests, left_s = self._client.requests, left.seconds()
         call = self.call = self.resource.send(operation, self.key, *args)
         requests.add(self)
+        sent.add(call)
         try:
             with real_time.move_on_after(left_s) as scope:
                 # Unlike `call.wait`, this does not abandon the command if the timeout expires.
@@ -94,9 +100,11 @@ class _Wait(Request):
                 answer = await call.wait() or await self._result.wait()
             if scope.cancelled_caught:
                 answer = await self._withdraw_after_timeout(is_query=left_s == 0)
-        except BaseException:
+        except BaseException as error:
             call.withdraw()
             requests.cancel(self)
+            if not isinstance(error, CommandError):  # which is the cluster's answer to the wait
+                sent.report(error)
             raise
         requests.remove(self)
         return None if answer is None else (answer[0], answer[1])
@@ -176,10 +184,11 @@ class Waiting(Proxy):
         """
         left = Deadline(timeout)
         retry = Retry(self._client, left, is_established=False)
+        sent = Sent(outcomes.ARRIVAL if again is None else outcomes.READ_ONLY)
         while True:
             request = _Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
             try:
-                answer = await request.run(operation, args, left)
+                answer = await request.run(operation, args, left, sent)
             except FolkmootError as error:
                 if again is None or not retry.covers(error):
                     raise

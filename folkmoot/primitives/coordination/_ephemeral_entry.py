@@ -26,6 +26,8 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.runtime import real_time
+from folkmoot.core.session import outcomes
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.coordination._leased_entry import LeasedEntry, generated_name
@@ -103,13 +105,15 @@ class EphemeralEntry(Generic[V]):
             This object.
         """
         self._begin()
-        await self._join_when_free()
+        await self._join_when_free(Sent(outcomes.LEASE_JOIN))
         return self
 
     async def leave(self, *, timeout: Duration | None = None) -> None:
         """Remove the entry. Idempotent.
 
-        With a lease, this also removes an entry that another object or process has added.
+        With a lease, this also removes an entry that another object or process has added. If
+        the call times out and the session is then lost, the entry is removed only if this object
+        was the last to write it.
 
         Args:
             timeout: Seconds to wait for the response. The removal continues after a timeout.
@@ -155,18 +159,20 @@ class EphemeralEntry(Generic[V]):
             self._value, self._data, member.needs_undo = value, Encoded(self._values, data), True
             try:
                 await call.wait(left.seconds())
-            except BaseException as error:
-                if not call.sequence or getattr(error, "applied", None) == "no":
+            except BaseException:
+                if not call.may_be_applied:
                     self._value, self._data = before
                 raise
             member.listed_in = call.session_id
 
     async def __aenter__(self) -> Self:
         self._begin()
+        sent = Sent(outcomes.LEASE_JOIN)
         try:
-            await self._join_when_free()
+            await self._join_when_free(sent)
         except BaseException:
-            self._start_leaving()
+            if self._leased is not None and sent.may_be_applied:
+                self._leased.start_leaving().caller_returned()
             raise
         if self._leased is not None:
             self._leased.follower.start()
@@ -177,13 +183,13 @@ class EphemeralEntry(Generic[V]):
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._request = next(self._resource.client.numbers)
 
-    async def _join_when_free(self) -> None:
+    async def _join_when_free(self, sent: Sent) -> None:
         left = Deadline(self._timeout)
         # A timeout of 0 does not wait for the name to be free, but does wait for the response.
         answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
         while True:
             try:
-                await self._join(answer_by)
+                await self._join(answer_by, sent)
                 return
             except ConditionFailed:
                 left_s = left.seconds()
@@ -210,9 +216,11 @@ class EphemeralEntry(Generic[V]):
         self._resource.client.requests.cancel(member)
         return member.leaving
 
-    async def _join(self, left: Deadline) -> None:
+    async def _join(self, left: Deadline, sent: Sent) -> None:
         if self._leased is not None:
-            await self._leased.join(self._data, Deadline(left.seconds(at_least=LAST_ANSWER_S)))
+            await self._leased.join(
+                self._data, Deadline(left.seconds(at_least=LAST_ANSWER_S)), sent
+            )
             return
         resource, requests = self._resource, self._resource.client.requests
         key = self.name if _is_complete(self.name) else self

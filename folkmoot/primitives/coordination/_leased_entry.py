@@ -9,15 +9,22 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from folkmoot.core.client.deadline import Deadline, Retry
-from folkmoot.core.client.resource import ResourceHandle, Undo
-from folkmoot.core.errors import ConditionFailed, NotHeld, OutcomeUnknown, SessionExpired
+from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.errors import (
+    ConditionFailed,
+    FolkmootError,
+    NotHeld,
+)
+from folkmoot.core.session import outcomes
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease_state import LeaseState
+from folkmoot.primitives.grants.lease_undo import LeaseUndo
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import MINE
 from folkmoot.primitives.values.encoding import Encoded, Values
@@ -73,14 +80,15 @@ class LeasedEntry(Generic[V]):
         self.lease = lease
         self.follower = LeaseFollower(lease)
         self._resource, self._values, self._name = resource, values, name
-        self._has_joined = False
+        self._version = 0
+        """The entry's version after this object's last write, or 0 if it has none or has left."""
 
     @property
     def is_listed(self) -> bool:
         """Whether this object has written the entry, and the lease cannot have expired."""
-        return self._has_joined and self.lease.remaining() > 0
+        return self._version > 0 and self.lease.remaining() > 0
 
-    async def join(self, data: Encoded, left: Deadline) -> None:
+    async def join(self, data: Encoded, left: Deadline, sent: Sent) -> None:
         """Create the entry, or replace its value if the lease already owns it."""
         resource, scope = self._resource, self.lease.scope()
         resource.client.check_alone(f"joining {resource.type_name} {resource.name!r}")
@@ -88,10 +96,17 @@ class LeasedEntry(Generic[V]):
         async def attempt() -> None:
             await self.lease.ensure_live(left)
             call = resource.send(GroupMachine.join, self._name, data.to_send(), fence=scope)
-            await call.wait(left.seconds())
+            sent.add(call)
+            _, self._version = await call.wait(left.seconds())
 
-        await Retry(resource.client, left, is_established=False).run(attempt)
-        self._has_joined = True
+        try:
+            await Retry(resource.client, left, is_established=False).run(attempt)
+        except FolkmootError as error:
+            # If the name has another owner, or the lease has ended, no attempt has left an entry.
+            if isinstance(error, ConditionFailed) or self.lease.ending is not None:
+                sent.clear()
+            sent.report(error)
+            raise
 
     async def update(self, change: Callable[[V], V], left: Deadline) -> None:
         """Replace the stored value with `change(value)`, and retry if another process writes first.
@@ -107,15 +122,14 @@ class LeasedEntry(Generic[V]):
             data = self._values.encode(name, change(self._values.decode(name, found[0])))
             args = name, data, FOREVER, found[1], MINE
             try:
-                await resource.command(
+                self._version = await resource.command(
                     GroupMachine.set, *args, fence=self.lease.scope(), timeout=left.seconds()
                 )
             except ConditionFailed:  # the entry has changed, or has another owner
                 refused_version = found[1]
             else:
-                self._has_joined = True
                 return
-        self._has_joined = False
+        self._version = 0
         # If the lease has ended, this raises LeaseLost, which is more informative than NotHeld.
         await self.lease.ask(Directory.inspect_lease, left=left)
         raise NotHeld(
@@ -123,31 +137,18 @@ class LeasedEntry(Generic[V]):
             f"{resource.name!r}: call obtain() to add it"
         )
 
-    def start_leaving(self) -> Undo:
-        """Remove the entry if the lease owns it. The call need not be awaited."""
-        self._has_joined = False
+    def start_leaving(self) -> LeaseUndo:
+        """Remove the entry if the lease owns it. Await the call, or call its `caller_returned`.
+
+        After that, a resent command removes only the version that this object wrote, if any.
+        """
+        resource, name, scope = self._resource, self._name, self.lease.scope()
+        version, self._version = self._version, 0
         self.follower.stop()
-        until = self._resource.client.now() + max(self.lease.remaining(), self.lease.ttl_s)
-        return _Leave(self._resource, self._name, self.lease, until).issue()
-
-
-class _Leave(Undo):
-    """A `leave` command that is resent if its session is lost, for at least one lease TTL."""
-
-    __slots__ = ("_again", "_until")
-
-    def __init__(
-        self, resource: ResourceHandle, name: str, lease: LeaseState, until: float
-    ) -> None:
-        super().__init__(resource, GroupMachine.leave.__name__, (name,), lease.scope())
-        self._again: tuple[Any, ...] = resource, name, lease, until
-        self._until = until
-
-    def finished(self) -> None:
-        is_interrupted = isinstance(self.error, SessionExpired | OutcomeUnknown)
-        if is_interrupted and self.resource.client.now() < self._until:
-            again = _Leave(*self._again)
-            again.waiter = self.waiter
-            again.issue()
-        else:
-            super().finished()
+        leave = GroupMachine.leave.__name__, (name,), scope
+        late = (GroupMachine.delete.__name__, (name, version), scope) if version else None
+        subject = (
+            f"the removal of {name!r} from {resource.type_name} {resource.name!r} "
+            f"for lease {self.lease.number}"
+        )
+        return LeaseUndo(resource, leave, late, outcomes.LEASE_LEAVE, subject).issue()

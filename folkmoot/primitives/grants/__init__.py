@@ -10,5 +10,6 @@ expire the grant. Read the modules in the order in which a claim passes through 
 4. `guard.py`: a `Guard` records which task or thread relies on the grant, and how to stop it.
 5. `drain.py`: a close, exit or hand-over stops the guarded code and waits for it.
 
-`lease.py`, `lease_state.py` and `lease_claim.py` extend this to grants that outlive a session.
+`lease.py`, `lease_state.py`, `lease_claim.py` and `lease_undo.py` extend this to grants that
+outlive a session. Their rules are in `core/session/lease_states.py`.
 """

@@ -53,7 +53,7 @@ class Acquisition:
     client ends the wait itself.
     """
 
-    __slots__ = ("_decided", "_sent_at", "claim", "limit_s", "timeout_ms")
+    __slots__ = ("_call", "_decided", "_sent_at", "claim", "limit_s", "timeout_ms")
 
     def __init__(self, claim: Claim, timeout: Duration | None, grace_s: float = GRACE_S) -> None:
         self.claim = claim
@@ -83,6 +83,8 @@ class Acquisition:
             await self.finish(send)
         except BaseException as error:
             self.give_up()
+            if isinstance(error, FolkmootError):
+                await self.claim.report(error)
             # Delay the error until any close or hand-over in progress has finished. Raised now, it
             # could end the program before other holders have cleaned up.
             if isinstance(error, GrantLost | OperationTimeout):
@@ -105,7 +107,8 @@ class Acquisition:
 
     def sent(self, call: Call[Any]) -> None:
         """Record the command that requests the claim, and start the client's time limit."""
-        self.claim.call, self._decided = call, self.claim.decided
+        self.claim.requested(call)
+        self._call, self._decided = call, self.claim.decided
         if self.limit_s is not None:
             self._sent_at = self.claim.client.now()
             self.claim.client.expire_after(self, self.limit_s)
@@ -113,19 +116,17 @@ class Acquisition:
     async def finish(self, resend: Send | None = None) -> None:
         """Wait for the command's response, and then for the grant.
 
-        If the cluster drops the claim because this client was silent, repeat the request with
-        `resend`. Raise WaitDropped instead if `resend` is None, or if the claim had won a
-        `wait_any` call, which must then restart as a whole.
+        After WaitDropped, repeat the request with `resend`. Raise WaitDropped instead if `resend`
+        is None, or if the claim had won a `wait_any` call, which must then restart as a whole.
         """
         claim = self.claim
         while True:
-            assert claim.call is not None, f"{claim.title} was never requested"
             try:
-                answer = await claim.call.wait(NO_TIMEOUT)
-            except UNANSWERED as error:
-                raise await self.why_not(error) from error
-            self.answered(answer)
-            try:
+                try:
+                    answer = await self._call.wait(NO_TIMEOUT)
+                except UNANSWERED as error:
+                    raise await self.why_not(error) from error
+                self.answered(answer)
                 await (self._decided.wait() if self._decided.done else until_granted([claim]))
                 break
             except WaitDropped as dropped:
@@ -133,20 +134,26 @@ class Acquisition:
                 # other requests, so the whole call must restart.
                 if resend is None or (dropped.was_granted and CHOICE.get()):
                     raise
-            self._ask_again(resend)
+                await self.prepare_resend(dropped)
+            self.sent(resend(self.timeout_ms))
         claim.check()
 
-    def _ask_again(self, resend: Send) -> None:
-        """Join the queue again for the rest of the timeout, unless the wait has ended since."""
-        claim, timeout_ms = self.claim, self.timeout_ms
-        self._decided = claim.decided
+    async def prepare_resend(self, dropped: WaitDropped) -> None:
+        """Reduce the timeout by the time since the last request. Raise if the wait has ended."""
+        claim = self.claim
+        dropped.__traceback__ = dropped.__context__ = None  # a cycle would keep the resource open
+        if self.timeout_ms is not None and self.limit_s is not None:
+            waited_s = claim.client.now() - self._sent_at
+            self.timeout_ms -= int(1000 * waited_s)
+            self.limit_s -= waited_s
+            if self.timeout_ms <= 0 and claim.is_open:
+                claim.decided.set_exception(dropped.error or claim.timeout_error())
         if claim.decided.done or not claim.is_open:
-            return
-        if timeout_ms is not None:
-            timeout_ms -= int(1000 * (claim.client.now() - self._sent_at))
-            if timeout_ms <= 0:
-                raise claim.timeout_error()
-        claim.call = resend(timeout_ms)
+            try:
+                await claim.decided.wait()
+            except FolkmootError as error:
+                error.__suppress_context__ = True  # WaitDropped is internal
+                raise
 
     def answered(self, answer: Any) -> None:
         """Process the response to the request.
@@ -154,6 +161,8 @@ class Acquisition:
         Raise the primitive's timeout error if the timeout is 0 and the claim was not granted.
         """
         claim = self.claim
+        if claim.decided is not self._decided:
+            return  # the request was dropped after this response
         claim.answer = answer
         token = claim.kind.token(answer)
         if token:
@@ -169,9 +178,9 @@ class Acquisition:
     async def why_not(self, error: FolkmootError) -> FolkmootError:
         """Return the error to raise when the command that requests the claim got no response."""
         claim = self.claim
-        # If a lost session or a hand-over has ended the claim, raise that error instead.
-        if claim.decided.done or not claim.is_open:
-            await claim.decided.wait()
+        # If a lost session or a hand-over has ended or dropped the wait, raise that error instead.
+        if self._decided.done or not claim.is_open:
+            await self._decided.wait()
         if isinstance(error, SessionEnded):
             return error
         where = claim.client.describe_connection()
@@ -183,7 +192,7 @@ class Acquisition:
         """Stop waiting, and withdraw the claim."""
         if self.claim.timed is not None:
             self.claim.timed.stop()
-        self.claim.apply(Input.GIVE_UP)
+        self.claim.withdraw_wait()
         self.claim.decided.set_result(None)  # lets the client discard this wait's timer
 
     @property

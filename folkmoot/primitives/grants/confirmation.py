@@ -19,11 +19,17 @@ from folkmoot.core.state.resources.directory import Directory
 
 
 class WaitDropped(Exception):
-    """The cluster dropped a claim while this client was silent. The acquiring code asks again."""
+    """The acquiring code must request its claim again.
 
-    def __init__(self, *, was_granted: bool) -> None:
+    The cluster dropped the claim while this client was silent. For a lease, the session may instead
+    have ended, or another call may have withdrawn the claim.
+    """
+
+    def __init__(self, *, was_granted: bool = False, error: FolkmootError | None = None) -> None:
         super().__init__("the claim was dropped")
         self.was_granted = was_granted
+        self.error = error
+        """The error to raise if no time is left to ask again. The default is the timeout error."""
 
 
 class _Claim(Protocol):

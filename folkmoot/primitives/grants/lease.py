@@ -213,7 +213,7 @@ class Lease:
         lease = Lease(client, self._id)
         state = lease._state
         state.ttl_s, state.label = self.ttl, self.label
-        state.deadline = max(state.deadline, self._state.deadline)  # a fork has the same clock
+        state.extend(self._state.deadline)  # a fork has the same clock
         return lease
 
     def _deadline(self, timeout: Duration | None) -> Deadline:
@@ -296,6 +296,9 @@ class _LeaseBlock(LeaseClaim):
             self.apply(Input.SETTLE)
         else:
             await super()._settle()
+
+    def _describe(self, noun: str) -> str:
+        return f"the revocation of {self.title}"
 
     def released(self) -> None:
         super().released()

@@ -6,19 +6,18 @@ it. The session only carries its commands and events.
 - The request number of an exclusive claim, or of one with a `request_key`, is derived from the
   lease, so any process can repeat the request. After a lost session, a waiter simply sends its
   request again.
-- The end of a session releases nothing, so an interrupted release is repeated in the next session.
-- Several calls may share one claim. Each call has a random *call ID*, which it sends when
-  it requests or withdraws. The machine ignores the withdrawal of a grant that a different call has
-  also requested.
+- The end of a session releases nothing, so a release is resent too (`lease_undo.py`).
+- Several calls may share one claim. Each has a random *call ID*, which it sends when it requests or
+  withdraws. The machine ignores the withdrawal of a grant that a different call has also requested.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
-from weakref import ref
+from typing import Any
 
 import attrs
 
@@ -26,32 +25,37 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import GRACE_S, Deadline
 from folkmoot.core.client.resource import Call, ResourceHandle, Undo
 from folkmoot.core.errors import (
-    CommandError,
     Fenced,
+    FolkmootError,
     LeaseLost,
     NotHeld,
     OperationTimeout,
-    OutcomeUnknown,
+    ResourceDeleted,
     SessionExpired,
     UsageError,
 )
 from folkmoot.core.protocol.choice import CHOICE
 from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT
 from folkmoot.core.protocol.lease_scope import LeaseScope
+from folkmoot.core.session import outcomes
 from folkmoot.core.session.claim_states import GRANTED, Input, State
-from folkmoot.core.session.requests import EXPIRED, Ending
-from folkmoot.core.types import Duration, check_text, seconds
+from folkmoot.core.session.lease_states import RELEASE_FORMS, Form, Release
+from folkmoot.core.session.outcomes import Sent
+from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending
+from folkmoot.core.types import ConnectionState, Duration, check_text, seconds
+from folkmoot.primitives.base.timeouts import WITHDRAWN
 from folkmoot.primitives.grants.acquire import Acquisition
 from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, ReleaseCommand
+from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.lease_state import REVOKED, LeaseState
-
-R = TypeVar("R")
+from folkmoot.primitives.grants.lease_undo import LeaseCommand, LeaseUndo
 
 _REQUEST_BITS = 61
 """The number of random or hashed bits in a lease's request number. The next higher bit is always
 set, which keeps these numbers far above those of sessions.
 """
-_SESSION_LOST = SessionExpired, OutcomeUnknown
+RELEASED = Ending("released")
+"""The ending of a claim whose grant was given up by a transaction, or through another claim."""
 
 
 @lazy_attrs.frozen
@@ -85,10 +89,11 @@ class LeaseRequest:
 
 
 class LeaseClaim(Claim):
-    """This client's record of a request for a grant that a lease owns, instead of the session."""
+    """One call's request for a grant that a lease owns. It lasts through any number of sessions."""
 
     reopens = True
     renews = False
+    release_call: LeaseUndo | None
 
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, request: LeaseRequest, part: int = 1
@@ -103,6 +108,7 @@ class LeaseClaim(Claim):
         # Disable that, because the task may have left this grant to another process.
         self.is_loss_reported = True
         self._is_released = False
+        self._sent = Sent(outcomes.LEASE_ACQUIRE)
 
     @property
     def opening_scope(self) -> LeaseScope:
@@ -114,9 +120,15 @@ class LeaseClaim(Claim):
         """Always false, because the holder of a lease's grant does not depend on the session."""
         return False
 
+    @property
+    def _has_kept_place(self) -> bool:
+        """Whether the cluster has accepted the latest request of a call with `keep_place`."""
+        call = self.call
+        return self.request.keeps_place and call is not None and call.answered and not call.error
+
     def timeout_error(self, why: str = "") -> OperationTimeout:
         """Return the error that reports a timeout."""
-        if self.request.keeps_place:
+        if self._has_kept_place:
             text = (
                 f"{self.title} was not granted in time; lease {self.lease.number} keeps its place"
             )
@@ -129,6 +141,17 @@ class LeaseClaim(Claim):
         self.lease.add(self)
         if self.request.is_shared:
             self._forget_duplicates()
+
+    def requested(self, call: Call[Any]) -> None:
+        """Record the first or a repeated request."""
+        super().requested(call)
+        self._sent.add(call)
+
+    def sharers(self) -> list[Claim]:
+        """Return the claims of this client's other calls that hold the same grant."""
+        found = self.client.requests.with_key(self.resource, self.key)
+        others = (one for one in found if isinstance(one, Claim) and one is not self)
+        return [one for one in others if one.state in GRANTED and one.token == self.token]
 
     def _forget_duplicates(self) -> None:
         """Discard the local claims of earlier calls for this grant, if no code refers to them.
@@ -154,21 +177,36 @@ class LeaseClaim(Claim):
         self.lease.notice_missed_deadline()
         await super().leave(command)
 
+    async def release(self, command: ReleaseCommand | None = None) -> None:
+        """Release the grant. If a resent release is refused, raise NotHeld with "maybe"."""
+        was_held = self.state is State.HELD
+        await super().release(command)
+        call, ending = self.release_call, self.ending
+        if was_held and call and ending and call.earlier.may_be_applied and not self._is_released:
+            with call.earlier:
+                raise NotHeld(str(self.error(ending)))
+
     def withdraw_wait(self) -> None:
-        """Withdraw the request now, unless it was made with `keep_place`.
-
-        The caller normally does so itself, but it may wake only after the client has closed.
-        """
-        if not self.request.keeps_place:
-            self.withdraw_call()
+        """Withdraw this call's request, even if the claim has already ended in this client."""
+        call, ending = self.call, self.ending
+        is_removed = ending is not None and ending.cause not in (EXPIRED, REVOKED, CLOSED)
+        if is_removed or self._has_kept_place:
+            self._sent.clear()
         super().withdraw_wait()
+        if call is not None and isinstance(call.error, LeaseLost):
+            self.lease.end(Ending(EXPIRED, call.index))
+        self._withdraw_request()
 
-    def withdraw_call(self) -> None:
-        """Withdraw this call's request. If it was granted, and another call for the same lease has
-        requested it too, the cluster keeps the grant.
-        """
-        scope = self.opening_scope if self.request.is_shared else self.scope
-        self._send(*self.release_command(UNUSED), scope)
+    async def report(self, error: FolkmootError) -> None:
+        """Mark the error as "maybe", unless the cluster confirms the withdrawal within GRACE_S."""
+        if error.applied != "no":
+            return
+        if self.release_call is not None and self.client.state is ConnectionState.CONNECTED:
+            with suppress(FolkmootError):
+                await self.release_call.wait(GRACE_S)
+        if self._sent.may_be_applied and self.lease.ending is None:
+            error.args = (Exception.__str__(error).replace(WITHDRAWN, ""),)
+            self._sent.report(error)
 
     # Called by the lease
 
@@ -196,22 +234,31 @@ class LeaseClaim(Claim):
     # Called by the client's table of open requests
 
     def undo(self) -> None:
-        """Release a revoked grant. Abandoned waits are withdrawn by `across_sessions` instead."""
-        if self.ending is not None:
+        """Withdraw an abandoned request, or release a grant whose holder was told to stop."""
+        if self.ending is None:
+            self._withdraw_request()
+        else:
             self._send_release(UNUSED)
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Apply an event, unless it concerns an earlier claim with the same request number."""
+        """Apply an event, unless it concerns an earlier request with the same number."""
         call = self.call
-        is_earlier = call is not None and not (call.answered and call.index <= index)
-        if not (is_earlier or self._is_released):
+        is_current = self.token > 0 if call is None else call.answered and call.index <= index
+        if not is_current or self._is_released:
+            return
+        if kind == "timed_out" and not self.decided.done:
+            # Time may remain, if another call has withdrawn the claim or shortened its timeout.
+            self._sent.clear()
+            self._drop_wait(WaitDropped(error=self.timeout_error()))
+        else:
             super().on_event(index, kind, payload)
 
     def on_interrupted(self) -> None:
         """Handle a lost session: make a waiter repeat its request. A holder is not affected."""
         self.needs_undo = True
-        if self.state is State.WAITING:
-            self.on_end(Ending(EXPIRED, 0, "its request is repeated in the next session"))
+        if self.state is State.WAITING and not self.decided.done:
+            text = f"{self.title} was not granted before the session ended"
+            self._drop_wait(WaitDropped(error=SessionExpired(text)))
 
     def on_new_session(self) -> None:
         """If the claim is granted, ask whether the grant ended while the client had no session."""
@@ -220,90 +267,105 @@ class LeaseClaim(Claim):
 
     def on_closing(self) -> None:
         """Withdraw a wait, unless it was made with `keep_place`. A grant stays with the lease."""
-        if self.state is State.WAITING and not self.request.keeps_place:
-            self.withdraw_call()
+        if self.state is State.WAITING:
+            self._withdraw_request()
         super().on_closing()
 
-    def _send_release(self, command: ReleaseCommand | None = None) -> None:
-        if self.ending is not None and self.ending.cause == EXPIRED:
-            # The lease may have expired only locally. Withdraw just this call's request, so that
-            # the grant survives if another process has requested it too.
-            self.withdraw_call()
-            return
-        operation, args = self.release_command(command)
-        # A withdrawal identifies only the request number, which another process may have reused for
-        # a newer grant. Fence the withdrawal, so that it can end only this grant.
-        is_ambiguous = operation is self.kind.withdraw and self.request.is_shared and self.token
-        self._send(operation, args, self.lease.scope(self.fence if is_ambiguous else None))
+    def _drop_wait(self, why: WaitDropped) -> None:
+        """Make the caller request all of its claims again, including any that were granted.
 
-    def _send(
-        self, operation: Callable[..., object], args: tuple[object, ...], scope: LeaseScope
-    ) -> None:
-        client, lease = self.client, self.lease
-        until = client.now() + max(lease.remaining(), lease.ttl_s)
-        self.release_call = call = _Release(self, until, operation.__name__, args, scope)
-        call.issue()
+        The cluster takes those grants back if the session that waits for the others ends. The
+        caller's task sends the requests, because it must also repeat its deadlock report.
+        """
+        super()._drop_wait(why)
+        telemetry = self.client.telemetry
+        for claim in self.group or [self]:
+            if claim.state is State.HELD:
+                claim.apply(Input.REQUEST_AGAIN)
+                if telemetry is not None:
+                    telemetry.ended(claim)
+                    telemetry.claimed(claim)
+            claim.call = claim.confirmation = None
+            claim.token, claim.decided = 0, self.decided
+
+    # Withdrawing and releasing
+
+    def _withdraw_request(self) -> None:
+        """Withdraw the request of a call that got no grant, if it was sent. Idempotent."""
+        if self.request.keeps_place or self.release_call or self.lease.ending is not None:
+            return
+        if self._sent.may_be_applied or self.client.requests.is_queued(self.call):
+            scope = self.opening_scope if self.request.is_shared else self.scope
+            command = self._command(UNUSED, scope)
+            self._send(command, command, "withdrawal").caller_returned()
+
+    def _send_release(self, command: ReleaseCommand | None = None) -> None:
+        first = late = self._command(command, self.scope)
+        if self.request.is_shared:
+            # A withdrawal identifies only the request number, which another process may have reused
+            # for a newer grant. Fence it, so that it can end only this grant.
+            if self.release_command(command)[0] is self.kind.withdraw:
+                first = self._command(command, self.lease.scope(self.fence))
+            conditional = self._command(UNUSED, self.lease.scope(self.fence, self.request.call_id))
+            forms = RELEASE_FORMS[self._reason(command)]
+            first, late = [first if form is Form.PLAIN else conditional for form in forms]
+            if first is not conditional:
+                for other in self.sharers():
+                    other.apply(Input.END, RELEASED)
+        call = self._send(first, late, "release")
         # The release continues in the background, but its caller waits for at most one session
         # timeout, and not at all if the grant is already lost.
-        client.expire_after(call, 0.0 if self.ending else client.config.session_timeout_s)
+        if self.ending is None:
+            self.client.expire_after(call, self.client.config.session_timeout_s)
+        else:
+            call.waiter.set_result(None)
+        if self.ending is RELEASED:
+            call.warn()
+
+    def _reason(self, command: ReleaseCommand | None) -> Release:
+        if self.ending is not None and self.ending.cause in (EXPIRED, RELEASED.cause):
+            return Release.IN_DOUBT
+        return Release.ACKNOWLEDGED if self.job and command is None else Release.REQUESTED
+
+    def _command(self, command: ReleaseCommand | None, scope: LeaseScope) -> LeaseCommand:
+        operation, args = self.release_command(command)
+        return operation.__name__, args, scope
+
+    def _send(self, first: LeaseCommand, late: LeaseCommand, noun: str) -> LeaseUndo:
+        rule = outcomes.LEASE_SHARED_RELEASE if self.request.is_shared else outcomes.LEASE_RELEASE
+        call = self.release_call = LeaseUndo(self.resource, first, late, rule, self._describe(noun))
+        call.on_answer = self._answered
+        return call.issue()
+
+    def _describe(self, noun: str) -> str:
+        return f"the {noun} of {self.title} for lease {self.lease.number}"
+
+    def _answered(self, call: LeaseUndo) -> None:
+        """Handle the cluster's answer to a release or withdrawal."""
+        error = call.error
+        is_repeated = isinstance(error, NotHeld) and call.earlier.may_be_applied
+        if isinstance(error, LeaseLost):
+            self.lease.end(Ending(EXPIRED, call.index))
+        elif call.value is False and self.request.is_shared and self.resource.type_name == "queue":
+            call.warn()  # a job may have arrived first, which the queue keeps: see `Form`
+        elif error is None or is_repeated or isinstance(error, Fenced):
+            self.released()
+        else:
+            if not isinstance(error, NotHeld | ResourceDeleted):
+                call.warn()
+            return
+        call.waiter.set_result(None)
 
     def released(self) -> None:
         """Record that this claim's release was applied, so later events do not count as a loss."""
         self._is_released = True
+        self._sent.clear()
 
     def _unregister(self) -> None:
         super()._unregister()
         self.lease.discard(self)
-
-
-class _Release(Undo):
-    """A release or withdrawal that is resent if its session is lost, for at least one lease TTL."""
-
-    __slots__ = ("_claim", "_command", "_may_be_applied", "_unanswered", "_until")
-
-    def __init__(
-        self,
-        claim: LeaseClaim,
-        until: float,
-        name: str,
-        args: tuple[object, ...],
-        scope: LeaseScope,
-    ) -> None:
-        super().__init__(claim.resource, name, args, scope)
-        self._claim, self._command = ref(claim), (name, args, scope)
-        self._unanswered: LeaseClaim | None = claim
-        """A strong reference to the claim, cleared on completion to break the reference cycle."""
-        self._until, self._may_be_applied = until, False
-
-    def finished(self) -> None:
-        claim, self._unanswered, error = self._unanswered, None, self.error
-        assert claim is not None, f"{self.describe()} finished twice"
-        if isinstance(error, _SESSION_LOST) and claim.client.now() < self._until:
-            again = _Release(claim, self._until, *self._command)
-            again.waiter = self.waiter
-            again._may_be_applied = self._may_be_applied or isinstance(error, OutcomeUnknown)
-            again.issue()
-        elif isinstance(error, LeaseLost):
-            claim.lease.end(Ending(EXPIRED, self.index))
-            self.waiter.set_result(None)
-        elif (
-            error is None
-            or isinstance(error, Fenced)  # there is nothing left to withdraw
-            or (self._may_be_applied and isinstance(error, NotHeld))
-        ):
-            claim.released()
-            self.waiter.set_result(None)
-        else:
-            self.waiter.set_exception(error)
-
-    def run_out(self) -> None:
-        claim = self._claim()
-        if claim is not None and claim.state is State.RELEASING and claim.ending is None:
-            claim.client.warn(
-                f"the release of {claim.title} is not confirmed yet: lease {claim.lease.number} "
-                "keeps it until a server is reached or the lease expires"
-            )
-        self.waiter.set_exception(OutcomeUnknown(f"{self.describe()}: no answer"))
+        if self.release_call is not None:
+            self.release_call.caller_returned()
 
 
 class _StillHeld(Undo):
@@ -383,56 +445,22 @@ async def obtain_for_lease(
 
     If the session is lost meanwhile, repeat the request in the next session.
     """
-
-    async def attempt(wait_s: float | None, sent: list[LeaseClaim]) -> LeaseClaim:
-        claim = LeaseClaim(resource, kind, request, part)
-
-        def ask(timeout_ms: int | None) -> Call[Any]:
-            call = send(claim, None if request.keeps_place else timeout_ms)
-            sent.append(claim)
-            return call
-
-        await Acquisition(claim, wait_s, 0.0 if request.keeps_place else grace_s).obtain(ask)
-        return claim
-
-    return await across_sessions(request.lease, kind, attempt, timeout)
+    await prepare_lease(request.lease, timeout)
+    claim = LeaseClaim(resource, kind, request, part)
+    if request.keeps_place:  # only the client ends this wait
+        await Acquisition(claim, timeout, 0.0).obtain(lambda _: send(claim, None))
+    else:
+        await Acquisition(claim, timeout, grace_s).obtain(partial(send, claim))
+    return claim
 
 
-async def across_sessions(
-    lease: LeaseState,
-    kind: ClaimKind,
-    attempt: Callable[[float | None, list[LeaseClaim]], Awaitable[R]],
-    timeout: Duration | None,
-) -> R:
-    """Await `attempt(timeout_s, sent)`, and repeat it after each lost session until the timeout.
-
-    `attempt` appends each claim to `sent` once it has requested it. If the call fails or is
-    cancelled, these claims are withdrawn, unless they were made with `keep_place`.
-    """
-    left = Deadline(timeout)
+async def prepare_lease(lease: LeaseState, timeout: Duration | None) -> None:
+    """Raise unless the caller can acquire for this lease now."""
+    wait_s = None if timeout is None else seconds(timeout)
     lease.client.check_alone(f"acquiring with lease {lease.number}")
     if CHOICE.get():
         raise UsageError("wait_any() cannot wait on behalf of a lease: omit lease=")
-    wait_s = None if timeout is None else seconds(timeout)
-    sent: list[LeaseClaim] = []
-    try:
-        while True:
-            await lease.ensure_live(Deadline(None if wait_s == 0 else wait_s))
-            try:
-                return await attempt(wait_s, sent)
-            except (kind.timeout, *_SESSION_LOST):
-                # If time remains, then the session ended or another call withdrew the shared claim,
-                # so request it again.
-                if (wait_s := left.seconds()) == 0:
-                    raise
-                sent = _possibly_applied(sent)
-    except BaseException:
-        for claim in sent:
-            if claim.call is not None and isinstance(claim.call.error, LeaseLost):
-                lease.end(Ending(EXPIRED, claim.call.index))
-        for claim in _possibly_applied(sent):
-            _give_up(claim)
-        raise
+    await lease.ensure_live(Deadline(wait_s or None))
 
 
 def retract(claim: Claim) -> None:
@@ -442,19 +470,4 @@ def retract(claim: Claim) -> None:
     grants and those with a `request_key` can be shared. For other claims, do nothing.
     """
     if isinstance(claim, LeaseClaim) and claim.request.is_shared and claim.state is State.HELD:
-        claim.apply(Input.GIVE_UP)
-        _give_up(claim)
-
-
-def _possibly_applied(sent: list[LeaseClaim]) -> list[LeaseClaim]:
-    """Return the latest claim on each resource that the cluster has not refused."""
-    kept = (one for one in sent if not (one.call and isinstance(one.call.error, CommandError)))
-    return list({one.resource: one for one in kept}.values())
-
-
-def _give_up(claim: LeaseClaim) -> None:
-    if claim.request.keeps_place or claim.lease.ending is not None:
-        return
-    # With any other cause, the claim has already been removed or withdrawn.
-    if claim.ending is None or claim.ending.cause == EXPIRED:
-        claim.withdraw_call()
+        claim.withdraw_wait()

@@ -4,8 +4,7 @@ The cluster reports how much of a lease remains. The client counts that time fro
 the request, less `drift_margin`, so its deadline precedes the cluster's. Another process may renew
 the lease, so a client with claims asks again before its deadline.
 
-If this client *misses the deadline*, the claims are lost, but the lease may live on
-in the cluster, and a later answer can show that.
+`core/session/lease_states.py` has the states and their transitions.
 """
 
 from __future__ import annotations
@@ -20,6 +19,9 @@ from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.client.resource import Call, Fence, ResourceHandle, fence_pair
 from folkmoot.core.errors import FolkmootError, LeaseLost, lease_refused
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED, LeaseScope
+from folkmoot.core.session import outcomes
+from folkmoot.core.session.lease_states import TRANSITIONS, Input, State
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import EXPIRED, Ending, Request
 from folkmoot.core.state.resources.directory import Directory
 
@@ -56,7 +58,7 @@ class LeaseState(Request):
 
     - The lease is in the client's request table exactly while it has claims. It has a timer only
       while it has claims.
-    - `deadline` never decreases until the lease has ended, or this client revokes it.
+    - `deadline` never decreases while the lease is LIVE, and is -inf in the other states.
     """
 
     reopens = True
@@ -68,7 +70,10 @@ class LeaseState(Request):
         self._secret = secret
         self.ttl_s = 0.0
         self.label = ""
+        self._state = State.UNCONFIRMED
         self.deadline = -math.inf
+        self.revocations = 0
+        """The number of revocations that this client has sent or tried to send."""
         self.ending: Ending | None = None
         """Why the cluster ended the lease, once that is known."""
         self.missed_deadlines = 0
@@ -123,17 +128,24 @@ class LeaseState(Request):
     async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
         """Send an idempotent lease command, and retry temporary failures until `left` expires."""
         self.client.check_alone(f"this call of lease {self.number}")
+        is_read = operation is Directory.inspect_lease
         retry = None  # created on the first failure
-        while self.ending is None:
-            try:
-                call = _LeaseCall(self, operation, *args)
-                self.client.issue(call)
-                await call.wait(left.seconds())
-            except FolkmootError as error:
-                retry = retry or Retry(self.client, left)
-                await retry.after(error)
-            else:
-                return
+        with Sent(outcomes.READ_ONLY if is_read else outcomes.LEASE_UPDATE) as sent:
+            while self.ending is None:
+                if operation is Directory.close_lease:
+                    self.stop_claims()
+                try:
+                    call = _LeaseCall(self, operation, *args)
+                    self.client.issue(call)
+                    sent.add(call)
+                    await call.wait(left.seconds())
+                except FolkmootError as error:
+                    if isinstance(error, LeaseLost):
+                        sent.clear()
+                    retry = retry or Retry(self.client, left)
+                    await retry.after(error)
+                else:
+                    return
         raise self.error()
 
     async def ensure_live(self, left: Deadline) -> None:
@@ -156,36 +168,58 @@ class LeaseState(Request):
         """
         self.client.check_alone(f"revoking lease {self.number}")
         self.client.check_running()
-        self.stop_claims()
         await self.ask(Directory.close_lease, left=left)
 
     def stop_claims(self) -> None:
         """End all claims, and stop relying on the lease, before it is revoked."""
         for claim in list(self._claims):
             claim.on_revoking()
-        self.deadline = -math.inf
+        self.revocations += 1
+        self._apply(Input.REVOKE)
 
-    def learn(self, sent_at: float, remaining_ms: int, ttl_ms: int, label: str) -> None:
+    def learn(
+        self,
+        sent_at: float,
+        remaining_ms: int,
+        ttl_ms: int,
+        label: str,
+        *,
+        happened: Input = Input.ANSWER,
+    ) -> None:
         """Update the deadline, TTL and label from the response to a request sent at `sent_at`."""
         self.notice_missed_deadline()
         self.ttl_s, self.label = ttl_ms / 1000, label
-        if self.ending is None:
-            remaining_s = remaining_ms / 1000 * (1.0 - self.client.config.drift_margin)
-            self.deadline = max(self.deadline, sent_at + remaining_s)
+        remaining_s = remaining_ms / 1000 * (1.0 - self.client.config.drift_margin)
+        self.extend(sent_at + remaining_s, happened)
+
+    def extend(self, deadline: float, happened: Input = Input.ANSWER) -> None:
+        """Move the deadline forward, if the state table accepts the answer that reported it."""
+        if self._apply(happened):
+            self.deadline = max(self.deadline, deadline)
 
     def end(self, ending: Ending) -> None:
         """Record that the lease has ended, and tell its claims."""
-        if self.ending is None:
-            self.ending, self.deadline = ending, -math.inf
+        self.ending = self.ending or ending
+        if self._apply(Input.END):
             for claim in list(self._claims):
                 claim.on_lease_ended(ending)
 
     def notice_missed_deadline(self) -> None:
         """If the lease's local deadline has passed, tell its claims that they are lost."""
-        if self.ending is None and self.has_expired(self.missed_deadlines):
+        if self.has_expired(self.missed_deadlines) and self._apply(Input.MISSED_DEADLINE):
             self.missed_deadlines += 1
             for claim in list(self._claims):
                 claim.on_missed_deadline()
+
+    def _apply(self, happened: Input) -> bool:
+        """Make the transition for an input. Return False if the current state ignores it."""
+        state = TRANSITIONS[self._state].get(happened)
+        if state is None:
+            return False
+        self._state = state
+        if state is not State.LIVE:
+            self.deadline = -math.inf
+        return True
 
     def add(self, claim: Dependent) -> None:
         """Register a claim, to be notified when the deadline passes or the lease ends."""
@@ -287,12 +321,13 @@ class _Timer:
 class _LeaseCall(Call[Any]):
     """A command about a lease, whose answer updates the lease before any task runs."""
 
-    __slots__ = ("_lease", "_sent_at")
+    __slots__ = ("_lease", "_revocations", "_sent_at")
 
     def __init__(self, lease: LeaseState, operation: Callable[..., Any], *args: object) -> None:
         scope = lease.scope(call_id=int(lease.wants_events))
         super().__init__(lease.resource, operation.__name__, args, scope)
         self._lease, self._sent_at = lease, lease.client.now()
+        self._revocations = lease.revocations
 
     def finished(self) -> None:
         if isinstance(self.error, LeaseLost):
@@ -300,7 +335,9 @@ class _LeaseCall(Call[Any]):
         elif self.error is None and self.value is None:
             self._lease.end(Ending(REVOKED, self.index))
         elif self.error is None:
-            self._lease.learn(self._sent_at, *self.value)
+            is_outdated = self._revocations != self._lease.revocations
+            happened = Input.OUTDATED_ANSWER if is_outdated else Input.ANSWER
+            self._lease.learn(self._sent_at, *self.value, happened=happened)
         super().finished()
 
 

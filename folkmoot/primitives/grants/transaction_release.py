@@ -10,8 +10,8 @@ from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.session.claim_states import Input
-from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.lease_claim import RELEASED
 
 
 async def release_in_transaction(client: Client, claim: Claim) -> None:
@@ -29,24 +29,26 @@ async def release_in_transaction(client: Client, claim: Claim) -> None:
 class TransactionRelease(Call[Any]):
     """The release of a grant within a transaction, which may be refused as a whole."""
 
-    __slots__ = ("_claim",)
+    __slots__ = ("_claim", "_sharers")
 
     def __init__(self, claim: Claim, *command: Any) -> None:
         super().__init__(*command)
-        self._claim = claim
+        self._claim, self._sharers = claim, claim.sharers()
 
     async def run(self) -> None:
         """Add the release to the transaction and await the result, without cancelling the block."""
         claim = self._claim
         claim.check()
-        claim.apply(Input.TRANSACTION_BEGUN)
+        self._apply(Input.TRANSACTION_BEGUN)
         try:
             self.resource.client.issue(self)
             await self.wait()
         except BaseException:
-            if self.error is None:  # otherwise `finished` has reported the refusal
-                happened = Input.TRANSACTION_UNKNOWN if self.sequence else Input.TRANSACTION_REFUSED
-                claim.apply(happened, Ending("released"))
+            if self.may_be_applied:
+                self._end_sharers()
+                claim.apply(Input.TRANSACTION_UNKNOWN, RELEASED)
+            elif self.error is None:  # otherwise `finished` has reported the refusal
+                self._apply(Input.TRANSACTION_REFUSED)
             raise
 
     def finished(self) -> None:
@@ -54,10 +56,19 @@ class TransactionRelease(Call[Any]):
         task resumes.
         """
         if self.error is None:
+            self._end_sharers()
             self._committed()
-        else:
-            self._claim.apply(Input.TRANSACTION_REFUSED)
+        elif not self.may_be_applied:
+            self._apply(Input.TRANSACTION_REFUSED)
         super().finished()
+
+    def _apply(self, happened: Input) -> None:
+        for claim in (self._claim, *self._sharers):
+            claim.apply(happened)
+
+    def _end_sharers(self) -> None:
+        for claim in self._sharers:
+            claim.apply(Input.END, RELEASED)
 
     def _committed(self) -> None:
         self._claim.apply(Input.TRANSACTION_APPLIED)

@@ -111,18 +111,13 @@ class PermitRequest(Request):
         reservation, self.reservation = self.reservation, None
         if reservation is not None:
             (self._pass_on if is_usable else self._refund)(reservation)
-        elif not self.call.answered and self._drop_unsent():
+            return
+        self.resource.client.core.pipeline.withdraw(self.call)
+        if not self.call.may_be_applied:
             self.call.on_answer = None
             self._requests.remove(self)
         elif self.is_open:
             self.undo()
-
-    def _drop_unsent(self) -> bool:
-        """Withdraw the command if it is unsent, and return whether it was never sent.
-
-        A timeout may have withdrawn it already.
-        """
-        return self.resource.client.core.pipeline.withdraw(self.call) or not self.call.sequence
 
     def undo(self) -> Undo:
         """Send `withdraw`, which removes the request if it is queued and returns the log time.

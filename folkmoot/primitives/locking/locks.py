@@ -23,6 +23,7 @@ from folkmoot.core.client.resource import NO_TIMEOUT
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     Deadlock,
+    FolkmootError,
     GrantLost,
     NotDone,
     OperationTimeout,
@@ -43,7 +44,7 @@ from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.grants.lease import Lease, lease_request
-from folkmoot.primitives.grants.lease_claim import LeaseClaim, across_sessions
+from folkmoot.primitives.grants.lease_claim import LeaseClaim, prepare_lease, request_for
 from folkmoot.primitives.locking.lock_machine import LockMachine
 
 if TYPE_CHECKING:
@@ -126,15 +127,10 @@ class Locks:
         if request is None:
             return await self._claim([one._new_claim() for one in locks], timeout_s)  # noqa: SLF001
         kind = next(iter(locks))._words  # noqa: SLF001 - of the same kit
-
-        async def attempt(wait_s: float | None, sent: list[LeaseClaim]) -> Grants[Grant]:
-            claims = [LeaseClaim(one._resource, kind, request) for one in locks]  # noqa: SLF001
-            try:
-                return await self._claim(claims, wait_s)
-            finally:
-                sent.extend(claim for claim in claims if claim.call is not None)
-
-        return await across_sessions(request.lease, kind, attempt, timeout_s)
+        await prepare_lease(request.lease, timeout_s)
+        request = request_for(request.lease, is_exclusive=True)  # each call needs its own ID
+        claims = [LeaseClaim(one._resource, kind, request) for one in locks]  # noqa: SLF001
+        return await self._claim(claims, timeout_s)
 
     async def _claim(self, claims: Sequence[Claim], timeout_s: float | None) -> Grants[Grant]:
         waits: dict[str, Acquisition] = {}
@@ -144,15 +140,29 @@ class Locks:
                 wait.begin()
                 waits[name] = wait
             share_earlier([wait.claim.timed for wait in waits.values() if wait.claim.timed])
-            await _hold([*waits.values()], self._label, self._ttl_ms)
-        except BaseException:
+            await self._request_all([*waits.values()])
+        except BaseException as error:
             for wait in waits.values():
                 wait.give_up()
+            if isinstance(error, FolkmootError):
+                for claim in claims:
+                    await claim.report(error)
             raise
         finally:
             for claim in claims:
                 claim.group = ()  # a reference cycle would keep their resources open
         return Grants((name, Grant(wait.claim)) for name, wait in waits.items())
+
+    async def _request_all(self, waits: Sequence[Acquisition]) -> None:
+        """Wait for all claims. A lease's are requested again together, without being withdrawn."""
+        while True:
+            try:
+                return await _hold(waits, self._label, self._ttl_ms)
+            except WaitDropped as dropped:
+                if self._request is None:
+                    raise
+                for wait in waits:
+                    await wait.prepare_resend(dropped)
 
     async def __aenter__(self) -> Grants[Grant]:
         """Acquire all the locks within the timeout, and return the grants by lock name."""

@@ -32,6 +32,8 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.runtime.loop_clock import loop_clock
+from folkmoot.core.session import outcomes
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.types import Consistency, Duration, integer, level, seconds
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
@@ -125,11 +127,11 @@ class RateLimiter(Proxy):
                 permit is used. It is also raised if an outage or a stall prolongs the wait.
             LimitExceeded: `count` exceeds the burst size.
         """
-        wait_s = await self._acquire(count, timeout)
-        if wait_s:
-            raise OperationTimeout(
-                f"{self._describe_wait(count, wait_s)}, but timeout={timeout}; no permit was used"
-            )
+        with Sent(outcomes.RATE_PERMIT) as sent:
+            if wait_s := await self._acquire(count, timeout, sent):
+                text = f"{self._describe_wait(count, wait_s)}, but timeout={timeout}"
+                unused = "" if sent.may_be_applied else "; no permit was used"
+                raise OperationTimeout(text + unused)
 
     async def acquire_nowait(self, count: int = 1) -> None:
         """Take permits only if they are available now.
@@ -142,12 +144,13 @@ class RateLimiter(Proxy):
             LimitExceeded: `count` exceeds the burst size.
             Unavailable: No server responded within `connect_timeout_s`.
         """
-        try:
-            wait_s = await self._acquire(count, 0)
-        except (OperationTimeout, OutcomeUnknown) as error:
-            where = self._client.describe_connection()
-            text = f"rate limiter {self.name!r}: the cluster did not respond; {where}"
-            raise Unavailable(text) from error
+        with Sent(outcomes.RATE_PERMIT) as sent:
+            try:
+                wait_s = await self._acquire(count, 0, sent)
+            except (OperationTimeout, OutcomeUnknown) as error:
+                where = self._client.describe_connection()
+                text = f"rate limiter {self.name!r}: the cluster did not respond; {where}"
+                raise Unavailable(text) from error
         if wait_s:
             refusal = WouldBlock(f"{self._describe_wait(count, wait_s)}; use acquire() to wait")
             refusal.retry_after = wait_s
@@ -157,7 +160,7 @@ class RateLimiter(Proxy):
         permits = "the next permit is" if count == 1 else f"{count} permits are"
         return f"rate limiter {self.name!r}: {permits} available in {wait_s:g} s"
 
-    async def _acquire(self, count: int, timeout: Duration | None) -> float:
+    async def _acquire(self, count: int, timeout: Duration | None, sent: Sent) -> float:
         """Wait for permits and return 0.
 
         If the wait would exceed the timeout, take no permits and return that wait in seconds.
@@ -179,7 +182,7 @@ class RateLimiter(Proxy):
             queues = most_ms != 0 and _no_queue_until.get(self._client, -math.inf) <= loop_clock()()
             queues &= not resource.target.deleted  # a deleted resource's handle gets no events
             request = PermitRequest(resource, count, most_ms, queues=queues)
-            call = request.call
+            sent.add(call := request.call)
             try:
                 await call.waiter.wait() if timeout is None else await call.wait(timeout)
                 answer = await call.wait()
@@ -192,9 +195,12 @@ class RateLimiter(Proxy):
                         # always lags would never get a permit.
                         leniency *= 2
                     request.leave(is_usable=False)
-                elif most_ms is not None and answer > most_ms:
-                    return answer / 1000
+                    if call.session_id == self._client.session_id:  # no grant was lost on the way
+                        sent.discard_latest()
                 else:
+                    sent.discard_latest()
+                    if most_ms is not None and answer > most_ms:
+                        return answer / 1000
                     await self._client.sleep(min(answer / 2000, FULL_RETRY_S))
             except BaseException as error:
                 request.leave()

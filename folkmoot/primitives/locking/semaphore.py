@@ -19,7 +19,7 @@ from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
-from folkmoot.core.types import Duration, integer
+from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
@@ -205,13 +205,15 @@ class Semaphore(Entered, Shared):
             claim = await obtain_claim(resource, self._words, request, send, 0)
         except SemaphoreTimeout as error:
             raise WouldBlock(f"no permits of {self.name!r} are free") from error
-        claim.part = claim.answer[1]
+        claim.units = claim.answer[1]
         return Grant(claim)
 
     async def keep(
         self, grant: Grant | None, permits: int, *, timeout: Duration | None = None
     ) -> None:
         """Release some of a grant's permits and keep the rest.
+
+        `grant.part` drops at once. It is restored only if the call certainly had no effect.
 
         Args:
             grant: The grant, or `None` for the one that the calling task acquired.
@@ -223,12 +225,26 @@ class Semaphore(Entered, Shared):
         """
         claim = claim_of(self._grant(grant))
         count = integer(permits, "permits", 1)
-        await self._resource.command(
-            SemaphoreMachine.keep, claim.token, count, timeout=timeout, fence=claim.scope
-        )
-        if count > claim.part:
-            report_unapplied("keep", self.name, count, claim.part)
-        claim.part = min(claim.part, count)
+        timeout_s = None if timeout is None else seconds(timeout)
+        client, resource = self._client, self._resource
+        if client.unreported and claim.scope is None:
+            client.unreported.check_write()
+        if client.transactions:
+            client.transactions.note_write(resource.target, SemaphoreMachine.keep)
+        call = resource.send(SemaphoreMachine.keep, claim.token, count, fence=claim.scope)
+        claims = claim, *claim.sharers()
+        for one in claims:
+            one.keeping += (count,)
+        try:
+            await call.wait(timeout_s)
+        finally:
+            for one in claims:
+                if call.may_be_applied:
+                    one.units = min(one.units, count)
+                at = one.keeping.index(count)
+                one.keeping = one.keeping[:at] + one.keeping[at + 1 :]
+        if count > claim.units:
+            report_unapplied("keep", self.name, count, claim.units)
 
     async def configure(self, *, permits: int, timeout: Duration | None = None) -> None:
         """Change the size for all clients, until the semaphore is deleted.

@@ -27,6 +27,7 @@ from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
+    FolkmootError,
     TaskLost,
     TaskTimeout,
     UsageError,
@@ -356,7 +357,11 @@ class Queue(QueueOperator[V], Generic[V]):
 
     async def _task_of(self, claim: Claim, left: Deadline) -> Task[V]:
         task = Task(claim, self._values, self._retry_delay_s)
-        await task.load(left.seconds(at_least=LAST_ANSWER_S))
+        try:
+            await task.load(left.seconds(at_least=LAST_ANSWER_S))
+        except FolkmootError as error:
+            await claim.report(error)
+            raise
         return task
 
     async def get(self, *, timeout: Duration | None = None) -> V:

@@ -33,11 +33,13 @@ from folkmoot.core.errors import (
     ConditionFailed,
     FolkmootError,
     NotHeld,
+    OutcomeUnknown,
     TaskLost,
     TaskTimeout,
     UsageError,
 )
 from folkmoot.core.runtime import real_time
+from folkmoot.core.session import outcomes
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.grant_proxy import Held, Party, held_words
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -417,6 +419,9 @@ class Schedule(Held):
                 self._client.warn(
                     f"{self._job_title(due)} was cut off as it began, and may not run"
                 )
+            elif isinstance(error, OutcomeUnknown):
+                subject = f"the start of {self._job_title(due)}"
+                self._client.warn(outcomes.OCCURRENCE.warning(subject))
             raise
         return Firing(claim, due)
 

@@ -42,6 +42,8 @@ def test_a_grant_is_dropped_only_if_it_is_released_or_the_cluster_ended_it():
         if before in GRANTED and after not in GRANTED:
             if happened in (Input.END, Input.END_SESSION):
                 assert Effect.STOP in effects
+            elif happened is Input.REQUEST_AGAIN:
+                assert after is State.WAITING  # from which giving up withdraws it
             elif happened not in (Input.TRANSACTION_APPLIED, Input.DETACH):
                 assert {Effect.RELEASE, Effect.WITHDRAW} & set(effects)
 
