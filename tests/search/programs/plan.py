@@ -12,7 +12,7 @@ from random import Random
 import attrs
 
 CANCELLATIONS = frozenset({"cancel", "cancel twice", "cancel scope"})
-OUTAGES = frozenset({"pause", "partition", "slow", "kill leader"})
+OUTAGES = frozenset({"pause", "partition", "lose replies", "slow", "kill leader"})
 """After these a session may be lost."""
 ENDS = frozenset({"close", "hand over", "fail to hand over", "kill"})
 """After these another process takes the place of the one that was struck."""

@@ -22,6 +22,7 @@ import folkmoot
 from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.state.applying import outbox
 from folkmoot.testing import Simulation, simulate
+from tests.search.programs.applied import check_applied, recording
 from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.search.programs.steps import USES, Failed, Function, audit_once
 from tests.search.programs.world import LOSSES, Turn, User, World
@@ -56,8 +57,9 @@ def run(seed: int, plan: Plan) -> World:
         nonlocal world
         world = World(simulation, plan)
         world.tell(f"{plan}, low bounds: {bounds}")
-        with _complaints(world):
-            await Run(world).run()
+        program = Run(world)
+        with _complaints(world), recording(program.commands):
+            await program.run()
         if world.problems:
             raise Wrong(world.problems[0])
         return world
@@ -126,12 +128,15 @@ class Run:
         self.operator: User
         self._tasks: dict[asyncio.Task[None], User] = {}
         self._companions: dict[asyncio.Task[None], User] = {}
+        self.commands: dict[asyncio.Task[None], list[Any]] = {}
+        """The commands of each running step."""
         self._heavy_left = 0
         self._calm_at = 0.0
 
     async def run(self) -> None:
         world = self.world
-        self.operator = await self._start(ROOMY)
+        self.operator = world.operator = await self._start(ROOMY)
+        world.follow_up = lambda function: self._spawn(self.operator, function())
         world.users = [await self._start(self.plan.outbox_max) for _ in range(self.plan.processes)]
         for world.round in range(self.plan.rounds):
             await self._round()
@@ -228,8 +233,10 @@ class Run:
                 await striking(function(turn), at, self.random.random() < 0.5, strike)  # type: ignore[arg-type]
 
         task = asyncio.create_task(step(), name=name)
+        self.commands[task] = []
         await asyncio.wait([task])
         error = None if task.cancelled() else task.exception()
+        check_applied(world, name, error, self.commands.pop(task))
         world.tell(f"{name} ends: {'cancelled' if task.cancelled() else repr(error)}")
         world.counts["steps"] += 1
         if task.cancelled():
@@ -303,10 +310,25 @@ class Run:
             simulation.pause(user.process, seconds)
         elif mishap == "partition":
             simulation.partition(user.process, seconds=seconds)
+        elif mishap == "lose replies":
+            self._lose_replies(user, seconds)
         elif mishap == "slow":
             simulation.slow(user.process, self.random.choice((10, 100, 500)), seconds)
         else:
             simulation.kill_leader(back_after=seconds)
+
+    def _lose_replies(self, user: User, seconds: float) -> None:
+        """Let the next requests arrive, but not their replies, and then cut the process off."""
+        network, name = self.simulation._network, user.process.name
+
+        async def outage() -> None:
+            await asyncio.sleep(0.02)
+            self.simulation.partition(user.process, seconds=seconds - 0.02)
+            network.heal(name)
+
+        for node in 1, 2, 3:
+            network.cut(f"node-{node}", name, one_way=True)
+        self._spawn(self.operator, outage())
 
     async def _delete(self, name: str) -> None:
         with suppress(folkmoot.OutcomeUnknown, folkmoot.SessionExpired):

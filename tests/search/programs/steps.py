@@ -20,6 +20,7 @@ import attrs
 import folkmoot
 from folkmoot.primitives.data.list import Inserted
 from tests.search.programs.forms import nested_forms
+from tests.search.programs.long_leases import long_lease, revoke_long_leases
 from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES
 from tests.search.programs.world import LOSSES, WHOLE, Turn
 
@@ -290,6 +291,7 @@ async def job_of_a_lease(turn: Turn) -> None:
 
 
 async def await_leases(turn: Turn) -> None:
+    await revoke_long_leases(turn.cluster)
     with anyio.move_on_after(CATCH_UP_S):
         while await turn.cluster.leases() or await turn.cluster.map("keys of leases").size():  # noqa: ASYNC110
             await asyncio.sleep(0.2)
@@ -722,6 +724,7 @@ USES = {
         Use(queue, audit=audit_queue),
         Use(nested_forms, tidy=await_leases),
         Use(renewed_lease, tidy=await_leases),
+        Use(long_lease, tidy=await_leases),
         Use(lease_passed_on, tidy=await_leases),
         Use(job_of_a_lease, audit=audit_queue, tidy=await_leases),
         Use(barrier, audit=audit_barrier),

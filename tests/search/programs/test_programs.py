@@ -8,9 +8,12 @@ import attrs
 import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
+from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.resources import Targets
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.lease_claim import LeaseClaim
+from folkmoot.primitives.grants.transaction_release import TransactionRelease
 from folkmoot.primitives.locking._permit_request import PermitRequest
 from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.messaging.queue import Task
@@ -82,6 +85,9 @@ async def _time_out(*_: object, **options: object) -> None:
         (Topic, "publish", _answer, "publish", "cancel", "messages were lost"),
         (RateLimiter, "acquire", _answer, "rate_limiter", "cancel", "passed at once"),
         (PermitRequest, "leave", _nothing, "rate_limiter", "cancel", "permits were used"),
+        (TransactionRelease, "may_be_applied", False, "long_lease", "lose replies", "as held"),
+        (Sent, "report", _nothing, "long_lease", "lose replies", '"no"'),
+        (LeaseClaim, "_withdraw_request", _nothing, "long_lease", "cancel", "is left with"),
         (Barrier, "wait", _time_out, "barrier", "cancel", "a timeout is -"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -96,7 +102,7 @@ def test_a_planted_bug_is_noticed(
     noticed: str,
 ) -> None:
     monkeypatch.setattr(owner, name, planted)
-    rounds = 6 if mishap == "partition" else BUSY.rounds  # few partitions outlast a session
+    rounds = 6 if mishap in ("partition", "lose replies") else BUSY.rounds  # few outlast a session
     plan = attrs.evolve(BUSY, steps=(step,), mishaps=(mishap,), rounds=rounds)
     with pytest.raises(Wrong, match=noticed):
         [run(seed, plan) for seed in range(2, 22)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any
@@ -67,6 +67,9 @@ class World:
     def __init__(self, simulation: Simulation, plan: Plan) -> None:
         self.simulation, self.plan, self.random = simulation, plan, simulation.random
         self.users: list[User] = []
+        self.operator: User
+        self.follow_up: Callable[[Callable[[], Any]], None]
+        """Runs an async function in the operator's process. The round waits for it."""
         self.round = 0
         self.problems: list[str] = []
         self.counts: Counter[str] = Counter()

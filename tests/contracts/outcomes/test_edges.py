@@ -1,0 +1,209 @@
+"""Cases of unanswered commands that run every time, and those that the table cannot express."""
+
+import asyncio
+import functools
+
+import pytest
+
+import folkmoot
+from folkmoot.cli.common.exits import ExitCode, failure_of
+from folkmoot.core.state.resources.directory import Directory
+from tests.contracts.outcomes.cell import WAITS, Cell, try_cell
+from tests.contracts.outcomes.rows import ROWS
+from tests.contracts.outcomes.world import run, told
+
+LATE = "timeout", 8
+
+
+@pytest.mark.parametrize(
+    ("name", "fault", "side", "number", "caller", "said"),
+    [
+        (
+            "Grant.release in a transaction after Lock.acquire [lease]",
+            "long outage",
+            "reply",
+            1,
+            WAITS,
+            "maybe",
+        ),
+        ("Lock.acquire [lease]", "long outage", "reply", 1, LATE, "maybe"),
+        ("Lease.revoke [lease]", "long outage", "reply", 1, LATE, "maybe"),
+        (
+            "Lease.revoke, during a renewal [lease]",
+            "long outage",
+            "reply",
+            2,
+            ("timeout", 1),
+            "maybe",
+        ),
+        ("Barrier.wait, first", "long outage", "reply", 2, WAITS, "maybe"),
+        ("RateLimiter.acquire_nowait", "long outage", "reply", 1, WAITS, "maybe"),
+        ("Semaphore.keep", "short outage", "reply", 1, ("timeout", 1), "maybe"),
+        ("Grant.release after Lock.acquire [lease]", "second user", "request", 1, WAITS, "ok"),
+        ("EphemeralEntry.leave in a group [lease]", "second user", "request", 1, LATE, "maybe"),
+    ],
+)
+def test_an_unanswered_command_is_reported_as_such(name, fault, side, number, caller, said):
+    [row] = [one for one in ROWS if one.name == name]
+    trial = try_cell(row, Cell(fault, side, number, caller))
+    assert (trial.said, trial.problems) == (said, set())
+
+
+LEASED_CALLS = {
+    "lock": lambda c, **options: c.lock("held").acquire(**options),
+    "keep_place": lambda c, **options: c.lock("held").acquire(keep_place=True, **options),
+    "locks": lambda c, **options: c.locks("free", "held", **options).obtain(),
+    "job": lambda c, **options: c.queue("q").obtain(**options),
+    "keyed job": lambda c, **options: c.queue("q").obtain(request_key="k", **options),
+}
+
+
+@pytest.mark.parametrize("call", LEASED_CALLS.values(), ids=LEASED_CALLS)
+def test_an_ordinary_timeout_was_not_applied(call):
+    async def test(w):
+        await w.other.lock("held").acquire()
+        for timeout in 0, 0.5:
+            said, error = await told(call(w.mine, lease=await w.mine.lease(60), timeout=timeout))
+            assert isinstance(error, folkmoot.OperationTimeout)
+            assert (said, w.logged) == ("no", [])
+
+    run(test)
+
+
+def test_an_unconfirmed_withdrawal_names_the_callers_timeout_and_the_remedy():
+    async def test(w):
+        lease = await w.mine.lease(600)
+        w.lose("reply")
+        with pytest.raises(folkmoot.LockTimeout, match=r"timeout=8\).*repeat the call") as raised:
+            await w.mine.lock("l").acquire(lease=lease, timeout=8)
+        assert "withdrawn" not in str(raised.value)
+        assert failure_of(raised.value).exit_code is ExitCode.OUTCOME_UNKNOWN
+
+    run(test)
+
+
+@pytest.mark.parametrize("refusal", [folkmoot.PermissionDenied, folkmoot.LimitExceeded])
+@pytest.mark.parametrize("name", ["acquire", "join", "renew", "release", "leave"])
+def test_a_refused_resend_leaves_the_outcome_unknown(name, refusal, monkeypatch):
+    def refuse(*_):
+        raise refusal("refused")
+
+    async def test(w):
+        lease = await w.mine.lease(600)
+        grant = await w.mine.lock("held").acquire(lease=lease)
+        entry = await w.mine.group("g").join(1, lease=lease).obtain()
+        calls = {
+            "acquire": functools.partial(w.mine.lock("l").acquire, lease=lease),
+            "join": entry.obtain,
+            "renew": lease.renew,
+            "release": grant.release,
+            "leave": entry.leave,
+        }
+        w.lose("reply", outage_s=0.5)
+        call = asyncio.create_task(told(calls[name]()))
+        await w.struck.wait()
+        await w.other.client.directory.command("end_session", w.mine.client.session_id)
+        monkeypatch.setattr(Directory, "check_lease", refuse)
+        said, error = await call
+        assert (said, type(error)) == ("maybe", folkmoot.NotHeld if name == "release" else refusal)
+        assert grant.held == (name != "release")
+
+    run(test)
+
+
+def test_a_job_that_arrives_at_the_timeout_is_found_again_by_its_request_key():
+    async def test(w):
+        lease = await w.mine.lease(600)
+        obtain = functools.partial(w.mine.queue("q").obtain, lease=lease, request_key="k")
+        w.simulation._network.delay("caller", "node-1", 0.05)
+        call = asyncio.create_task(told(obtain(timeout=0.5)))
+        await asyncio.sleep(0.49)
+        await w.other.queue("q").put("job")
+        assert (await call)[0] == "maybe"
+        assert (await obtain(timeout=0)).value == "job"
+
+    run(test)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_lost_release_of_a_shared_grant_ends_it_locally_and_gives_the_remedy(in_transaction):
+    async def release_in_transaction(w, grant):
+        async with w.mine.transaction() as t:
+            t.do(grant.release)
+
+    async def test(w):
+        lease, lock = await w.mine.lease(600), w.mine.lock("l")
+        first, second = [await lock.acquire(lease=lease) for _ in range(2)]
+        w.lose("request")
+        release = release_in_transaction(w, second) if in_transaction else second.release()
+        call = asyncio.create_task(told(release))
+        await w.struck.wait()
+        assert (first.held, second.held) == (False, False)
+        await call
+        await asyncio.sleep(12)
+        assert (first.held, await w.is_current(first)) == (False, True)
+        assert w.has_logged("lock 'l'", "acquire and release it again")
+        await (await lock.acquire(lease=lease)).release()
+        assert not await w.is_current(first)
+
+    run(test)
+
+
+@pytest.mark.parametrize("is_entered", [False, True])
+def test_a_block_that_ends_without_a_session_leaves_the_next_users_entry(is_entered):
+    async def block(w, lease, outage):
+        async with w.mine.group("g").join(1, lease=lease, timeout=1):
+            await outage()
+
+    async def test(w):
+        async def outage():
+            w.simulation.partition("caller", seconds=12)
+            await asyncio.sleep(7)
+
+        lease = await w.mine.lease(600)
+        if not is_entered:
+            await outage()
+        assert (await told(block(w, lease, outage)))[0] == ("ok" if is_entered else "no")
+        await w.other.group("g").join(1, lease=await w.other.find_lease(lease.id)).obtain()
+        await w.mine.counter("reconnected").add()
+        assert await w.other.group("g").members()
+
+    run(test)
+
+
+def test_keep_restores_the_permits_only_if_it_had_no_effect():
+    async def test(w):
+        semaphore = w.mine.semaphore("s", permits=3)
+        grant = await semaphore.acquire(3, lease=await w.mine.lease(600))
+        w.simulation.partition("caller", seconds=12)
+        await asyncio.sleep(7)
+        patient = asyncio.create_task(semaphore.keep(grant, 2))
+        assert (await told(semaphore.keep(grant, 1, timeout=1)))[0] == "no"
+        assert grant.part == 2
+        await patient
+        assert grant.part == (await semaphore.describe()).held == 2
+
+    run(test)
+
+
+def test_a_later_answer_revives_a_lease_whose_revocation_was_lost():
+    async def test(w):
+        lease = await w.mine.lease(600)
+        w.lose("request")
+        assert (await told(lease.revoke(timeout=8)))[0] == "maybe"
+        assert not lease.remaining
+        await lease.renew()
+        lease.check()
+
+    run(test)
+
+
+def test_a_job_whose_acknowledgement_is_lost_is_logged_by_name():
+    async def test(w):
+        job = await w.other.queue("q").put("job")
+        w.lose("request", 2)
+        await w.mine.queue("q").get()
+        await asyncio.sleep(6)
+        assert w.has_logged(f"job {job} from queue 'q' is not confirmed")
+
+    run(test)
