@@ -120,7 +120,7 @@ async def test_unconfirmed_acknowledgement_has_an_unknown_outcome(monkeypatch):
         task = await api.ok("POST queues/q/take")
         with monkeypatch.context() as patch:
             patch.setattr(type(api.cluster.client._connections), "send", lambda *_: None)
-            assert problem(await api.do(f"POST grants/{task['id']}/renew"))[::2] == (503, "no")
+            assert problem(await api.do(f"POST grants/{task['id']}/renew"))[::2] == (503, "unknown")
             assert problem(await api.do(f"POST grants/{task['id']}/ack"))[::2] == (504, "unknown")
             await until(lambda: api.session.is_idle)
 
