@@ -307,7 +307,7 @@ class Writer:
     ) -> str:
         decorators = [ast.unparse(one) for one in node.decorator_list]
         # `@acquires` applies only to async tasks.
-        decorators = [one for one in decorators if one != "acquires"]
+        decorators = [one for one in decorators if one not in ("acquires", "checks_sizes")]
         returned = ast.unparse(node.returns) if node.returns else "None"
         if f"{owner}.{node.name}" == "Election.run":
             returned = "R"

@@ -24,6 +24,9 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
 
 from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.client.open_transactions import TransactionBlock
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -254,19 +257,18 @@ class Transaction:
         if error is None and self._steps:
             transactions.note_commit()
             with transactions.unwatched():
-                await self._commit()
+                await self._commit(timeout=self._timeout)
 
-    async def _commit(self) -> None:
+    @checks_sizes
+    async def _commit(self, *, timeout: Duration | None) -> None:
         """Send the operations and wait for the result. If one is rejected, raise its error."""
-        deadline, comparisons = Deadline(self._timeout), Comparisons()
-        calls, refused = await self._attempt(comparisons, self._timeout)
+        deadline, comparisons = Deadline(timeout), Comparisons()
+        calls, refused = await self._attempt(comparisons, timeout)
         while refused is not None:
             if getattr(calls[refused].error, "code", None) == CodecMismatch.code:
                 comparisons = Comparisons()  # the next attempt uses the recorded codec
             elif not await comparisons.revise(calls, refused, deadline):
                 break
-            for outcome, *_ in self._steps:
-                outcome._found = outcome._error = None  # noqa: SLF001 - of this module
             calls, refused = await self._attempt(comparisons, deadline.seconds())
         if refused is not None:
             outcome = self._steps[refused][0]
@@ -289,6 +291,7 @@ class Transaction:
         try:
             with CommandCollector(self._client, _DeferredWaiter) as together, comparisons:
                 for outcome, operation, args, options in self._steps:
+                    outcome._found = outcome._error = None  # noqa: SLF001 - of this module
                     comparisons.position = len(begun)
                     rest = operation(*args, **options)
                     if type(rest) is not types.CoroutineType:

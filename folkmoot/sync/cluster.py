@@ -22,9 +22,13 @@ import anyio.lowlevel
 from folkmoot.api.closing import Closing
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.core.client.client import Client
+from folkmoot.core.client.first_call import (
+    is_from_local_limit,
+    wait_for_limits,
+)
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
-from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.errors import ClosedError, TooLarge, UsageError
 from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
@@ -376,8 +380,15 @@ class ClusterBase:
         result.
 
         Once the cluster has started, the event loop owns that state, so the function runs there.
+        If a key or value exceeds the local limit, this waits for the cluster's and tries again.
         """
-        return thread.evaluate(function) if self.session().is_started else function()
+        try:
+            return thread.evaluate(function) if self.session().is_started else function()
+        except TooLarge as error:
+            may_wait = is_from_local_limit(error) and not thread.is_in_loop()
+            if not (may_wait and self.run(lambda: wait_for_limits(self.session().cluster.client))):
+                raise
+        return thread.evaluate(function)
 
     def start(self) -> Self:
         """Start connecting now instead of on first use. Does not wait for a connection.

@@ -77,8 +77,8 @@ def modify_key(
 ) -> V | None:
     """Implement `Map.modify()`. The function runs in the calling thread, so it may block."""
     modify, compute = proxy._async._modify, call_here(function)
-    options = attempts, fence, timeout, keep_unknown, ttl, expires_at
-    return proxy._run(lambda: modify(key, compute, *options))
+    options = attempts, fence, keep_unknown, ttl, expires_at
+    return proxy._run(lambda: modify(key, compute, *options, timeout=timeout))
 
 
 def schedule_worker(

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from typing import ClassVar, NamedTuple
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.diagnostics.sizes import size
 from folkmoot.core.diagnostics.status import LimitReading
@@ -69,15 +70,15 @@ LIMITS = {
     "resources": Limit(
         Scope.CLUSTER,
         "resources",
-        f"{_DELETE}. To raise limits.resources_max, restore a backup into a new cluster.",
+        f"{_DELETE}; {how_to_change('resources_max')}.",
         refused="new resources, including idle locks and empty queues,",
     ),
     "sessions": Limit(
         Scope.CLUSTER,
         "sessions",
         f"{_CLOSE}. If a client has stopped, run `folkmoot session end ID`. "
-        "An address with many sessions cannot use the last quarter of "
-        "limits.sessions_max. To raise that limit, restore a backup into a new cluster.",
+        "An address with many sessions cannot use the last quarter of the limit; "
+        f"{how_to_change('sessions_max')}.",
         refused="new sessions",
     ),
     "leases": Limit(
@@ -107,7 +108,7 @@ LIMITS = {
         Scope.CLUSTER,
         "unacknowledged results and events",
         "Repair or stop the clients with a backlog (`folkmoot status --sessions`). At "
-        "limits.kept_bytes_max, they are slowed down and miss events.",
+        f"the limit, they are slowed down and miss events; {how_to_change('kept_bytes_max')}.",
         is_bytes=True,
     ),
     "deadlock_claims": Limit(

@@ -30,6 +30,7 @@ from anyio.abc import TaskStatus
 from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, StorageError
 from folkmoot.core.protocol.client_frames import SMALL_BYTES_MAX
@@ -435,9 +436,8 @@ class Server:
         stored_limits = replicated_limits(self.replica.config.limits)
         for name, (given_value, value) in differing(self.config.limits, stored_limits).items():
             log.warning(
-                "limits.%s = %d is ignored: this cluster was created with %d; to change it, "
-                "restore a backup into a new cluster",
-                *(name, given_value, value),
+                "limits.%s = %d is ignored: this cluster was created with %d; %s",
+                *(name, given_value, value, how_to_change(name)),
             )
 
     def _warn_if_join_missing(self, config: NodeConfig) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from typing import Any, TypeVar
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.config import NodeConfig, with_replicated_limits
+from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics.status import DeadLink
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.levels import check_known
@@ -103,7 +103,7 @@ def restored(
     MachineMissing if a resource's type is not registered.
     """
     bootstrap = Bootstrap.decode(store.identity.bootstrap)
-    limits = with_replicated_limits(config.limits, bootstrap.limits)
+    limits = bootstrap.limits_for(config.limits)
     configuration = bootstrap.configuration
     if not store.identity.is_founded:  # no voters until the members agree to form the cluster
         configuration = Configuration(members=configuration.members, levels=configuration.levels)

@@ -12,12 +12,16 @@ from __future__ import annotations
 import re
 
 from folkmoot.core import errors
+from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.diagnostics.rescue_advice import index_in, rescue_command
 
 _NOT_HELD = "the grant with token {1} is not held by session {0}; it was released or lost"
 
 _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
     errors.BadCommand: {
+        r"(.+ are allowed \(((?:name|key|value)_bytes_max)\))": (
+            "{0}, so use a smaller one; " + how_to_change("{1}")
+        ),
         r"(.+) is no integer: set it anew": (
             "the value of {0} is not an integer; overwrite it with set()"
         ),
@@ -167,8 +171,11 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
             "the limit of {0} cursors is reached; delete one"
         ),
         r"there are (\d+) resources, as many as resources_max allows": (
-            "the cluster has reached its limit of {0} resources; delete some, or raise "
-            "resources_max"
+            "the cluster has reached its limit of {0} resources; delete some; "
+            + how_to_change("resources_max")
+        ),
+        r"(there are \d+ sessions, [^;]+ sessions_max[^;]+)": (
+            "{0}; close unused clients; " + how_to_change("sessions_max")
         ),
         r"there may be (\d+) (.+): remove some": ("the limit of {0} {1} is reached; remove some"),
         r"this transaction may be more than (\d+) events for those who watch or wait: do less at "

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import ref
 
+from folkmoot.core.diagnostics.limit_advice import size_allowed
 from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.core.protocol.client_frames import DIRECTORY, FENCED_HEAD, PLAIN_HEAD, pack_resource
 from folkmoot.core.protocol.codec_record import (
@@ -51,7 +52,10 @@ def check_name(name: object, bytes_max: int) -> None:
     size_bytes = len(name.encode(errors="replace"))
     if size_bytes > bytes_max:
         text = f"the name {name[:40]!r}... has {size_bytes} bytes"
-        raise TooLarge(f"{text}; {bytes_max} are allowed (name_bytes_max)")
+        raise TooLarge(
+            f"{text}; {size_allowed('name_bytes_max', bytes_max)}, and also set it in each "
+            "client's configuration"
+        )
 
 
 class Target:

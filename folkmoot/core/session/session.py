@@ -61,6 +61,7 @@ from folkmoot.core.session.cancellations import Cancellations
 from folkmoot.core.session.congestion import BASE_SHARE_MAX
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
+from folkmoot.core.session.error_messages import reword
 from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query
@@ -463,6 +464,7 @@ class SessionClient:
 
     def _on_refused(self, now: float, fields: list[Any]) -> None:
         error = from_wire(*fields)
+        reword(error, "", "")
         if isinstance(error, RemoteProtocolError) and self.connector.is_welcomed:
             self._on_malformed(error, now)
         assert self.connector.current is not None, "REFUSED without a connection"

@@ -21,12 +21,14 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
+from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits, with_replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.levels import Calls, Levels, higher
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack
+
+_FRAME_OVERHEAD_BYTES = 4096
 
 
 @lazy_attrs.frozen
@@ -51,6 +53,18 @@ class Bootstrap:
         first = Configuration.bootstrap(members)
         first = attrs.evolve(first, levels=higher({}, levels), calls=calls or {})
         return cls(first, replicated_limits(config.limits), config.cluster)
+
+    def limits_for(self, configured: LimitsConfig) -> LimitsConfig:
+        """Return a server's limits, with the cluster's replicated ones in place of its own.
+
+        A default `frame_bytes_max` grows to fit the cluster's largest write, because a `shared://`
+        server has no settings. Raises ConfigError if another value is too small.
+        """
+        sizes = (self.limits.get(f"{part}_bytes_max", 0) for part in ("name", "key", "value"))
+        needed_bytes = sum(sizes) + _FRAME_OVERHEAD_BYTES
+        if LimitsConfig().frame_bytes_max == configured.frame_bytes_max < needed_bytes:
+            configured = attrs.evolve(configured, frame_bytes_max=needed_bytes)
+        return with_replicated_limits(configured, self.limits)
 
     def encode(self) -> bytes:
         """Serialize the record for the data directory."""

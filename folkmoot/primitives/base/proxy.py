@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple
 
+from folkmoot.core.client import first_call
 from folkmoot.core.client.resource import Operation, Owner
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import unknown_option
@@ -213,7 +214,8 @@ def _unknown(
 ) -> UsageError:
     """Return the error for unknown options, naming the nearest public method on the call stack."""
     frame: Any = inspect.currentframe()
-    while frame.f_code.co_name.startswith("_"):
+    # Skip the frames of `checks_sizes` too, which wraps some methods.
+    while frame.f_code.co_name.startswith("_") or frame.f_globals is vars(first_call):
         frame = frame.f_back
     method = frame.f_code
     own = method.co_varnames[: method.co_argcount + method.co_kwonlyargcount]

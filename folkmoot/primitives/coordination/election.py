@@ -32,6 +32,10 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client import call_hook
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+    local_limit_noted,
+)
 from folkmoot.core.client.resource import Call, Operation
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -436,6 +440,7 @@ class Election(Proxy, Watchable, Generic[V]):
             f"{self!r}.lead()",
         )
 
+    @checks_sizes
     async def acquire(
         self,
         *,
@@ -566,7 +571,8 @@ class Election(Proxy, Watchable, Generic[V]):
         """Check the arguments of a campaign, and bind them to this client."""
         integer(priority, "priority")
         lease_request(self._client, lease, is_exclusive=True)
-        _encode(self._values, value)
+        with local_limit_noted(self._client):
+            _encode(self._values, value)
         self._resource.target.codec.pending = None  # the value was encoded only to validate it
         acquire = partial(self.acquire, value=value, priority=priority, lease=lease)
         return Nomination(self._resource, acquire, lease)

@@ -15,6 +15,10 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+    local_limit_noted,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -160,7 +164,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
                 except by `obtain()` with a lease.
         """
         values = self._map._values  # noqa: SLF001 - of the same kit
-        return Membership(self._resource, values, name, value, timeout, lease=lease)
+        with local_limit_noted(self._client):
+            return Membership(self._resource, values, name, value, timeout, lease=lease)
 
     async def members(self, **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Return the members' values by name, as of a single revision.
@@ -201,6 +206,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
             rest -= len(has) > least
         return found
 
+    @checks_sizes
     async def send(
         self, value: Any, to: str = "", *, sender: str = "", **options: Unpack[WriteOptions]
     ) -> int:

@@ -19,6 +19,9 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    local_limit_noted,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
@@ -133,9 +136,16 @@ class Registry(Mapped[Instance], Watchable):
         """
         instance = Instance(address, metadata or {})
         values = self._map._values  # noqa: SLF001 - of the same kit
-        return Registration(
-            self._resource, values, _prefix(service), instance, timeout, lease=lease, key=address
-        )
+        with local_limit_noted(self._client):
+            return Registration(
+                self._resource,
+                values,
+                _prefix(service),
+                instance,
+                timeout,
+                lease=lease,
+                key=address,
+            )
 
     async def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]

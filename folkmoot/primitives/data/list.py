@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -129,9 +132,14 @@ class List(Proxy, Watchable, Generic[V]):
         Raises:
             LimitExceeded: The list would exceed its size limit.
         """
+        return await self._extend(list(values), **options)
+
+    @checks_sizes
+    async def _extend(self, values: list[V], **options: Unpack[WriteOptions]) -> int:
         data = [self._values.encode("", value) for value in values]
         return await self._write(ListMachine.insert, None, data, **options)
 
+    @checks_sizes
     async def insert(self, at: int, value: V, **options: Unpack[WriteOptions]) -> int:
         """Insert a value before an index, or at the nearest end if the index is out of range.
 
@@ -149,6 +157,7 @@ class List(Proxy, Watchable, Generic[V]):
         data = [self._values.encode("", value)]
         return await self._write(ListMachine.insert, integer(at, "at"), data, **options)
 
+    @checks_sizes
     async def set(self, at: int, value: V, **options: Unpack[WriteOptions]) -> None:
         """Replace the value at an index.
 
@@ -179,6 +188,7 @@ class List(Proxy, Watchable, Generic[V]):
         data = await self._write(ListMachine.pop, integer(at, "at"), **options)
         return self._values.decode("", data)
 
+    @checks_sizes
     async def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove the occurrence of a value that `index()` finds.
 
@@ -230,6 +240,7 @@ class List(Proxy, Watchable, Generic[V]):
         (found, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
         return [self._values.decode_among("", data) for data in found]
 
+    @checks_sizes
     async def index(self, value: V, **options: Unpack[ReadOptions]) -> int | None:
         """Find a value.
 

@@ -13,6 +13,9 @@ from functools import partial
 from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
@@ -57,6 +60,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     The limits of `Map` apply, so a session or lease can own 10,000 values.
     """
 
+    @checks_sizes
     async def put(
         self,
         key: str,
@@ -90,6 +94,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             is not None
         )
 
+    @checks_sizes
     async def touch(
         self,
         key: str,
@@ -114,6 +119,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         touch = partial(self._map.touch, ttl=ttl, expires_at=expires_at)
         return await self._on_pair(touch, key, value, options)
 
+    @checks_sizes
     async def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove one value from a key.
 
@@ -158,6 +164,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.values(prefix=_checked(key) + _SEPARATOR, **options)
 
+    @checks_sizes
     async def contains(self, key: str, value: V, **options: Unpack[ReadOptions]) -> bool:
         """Return whether a key has the given value.
 

@@ -13,6 +13,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+    wait_for_limits,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
 from folkmoot.core.types import integer
@@ -54,6 +58,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
     The limits of `Map` apply. A recursive delete can remove at most 1,000 descendants.
     """
 
+    @checks_sizes
     async def create(
         self,
         path: str,
@@ -109,7 +114,10 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
             return await self._write(TreeMachine.grow, node, value.to_send(), owned_by, **rest)
 
-        if len(path.encode(errors="replace")) > self._client.limits.key_bytes_max:
+        size_bytes = len(path.encode(errors="replace"))
+        if size_bytes > self._client.limits.key_bytes_max:
+            await wait_for_limits(self._client, budget.seconds())
+        if size_bytes > self._client.limits.key_bytes_max:
             # The servers will reject this path as too long, so do not create its parents.
             return await grow(path, leaf, owner)
         while True:

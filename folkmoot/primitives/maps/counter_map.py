@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Unpack
 
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration, integer
@@ -34,6 +37,7 @@ class CounterMap(Map[int]):
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, int)
 
+    @checks_sizes
     async def add(
         self,
         key: str,

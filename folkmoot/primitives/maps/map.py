@@ -32,6 +32,10 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 import anyio
 
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+    local_limit_noted,
+)
 from folkmoot.core.client.resource import Operation
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
@@ -227,6 +231,7 @@ class Map(Proxy, Watchable, Generic[V]):
 
     # Mutations
 
+    @checks_sizes
     async def set(
         self,
         key: str,
@@ -269,6 +274,7 @@ class Map(Proxy, Watchable, Generic[V]):
             return await self._change(MapMachine.set, *args, MINE, **options)
         return await self._change(MapMachine.set, *args, **options)
 
+    @checks_sizes
     async def get_and_set(
         self,
         key: str,
@@ -304,6 +310,7 @@ class Map(Proxy, Watchable, Generic[V]):
         self._note_revision(revision)
         return None if before is None else self._values.decode(key, before)
 
+    @checks_sizes
     async def create(
         self,
         key: str,
@@ -339,6 +346,7 @@ class Map(Proxy, Watchable, Generic[V]):
             return await self._try(MapMachine.create, *args, MINE, **options)
         return await self._try(MapMachine.create, *args, **options)
 
+    @checks_sizes
     async def replace(
         self,
         key: str,
@@ -396,12 +404,12 @@ class Map(Proxy, Watchable, Generic[V]):
             TooLarge: The values do not fit in one request.
             BadCommand: A session or lease owns one of the keys.
         """
-        return await self._set_many(values, time_to_live(ttl, expires_at), **options)
+        return await self._set_many(dict(values), time_to_live(ttl, expires_at), **options)
 
+    @checks_sizes
     async def _set_many(
         self, values: Mapping[str, V], ttl_ms: int, **options: Unpack[WriteOptions]
     ) -> int:
-        values = dict(values)
         keys = self._keys(values)
         encoded = self._values._encode_many(values)  # noqa: SLF001 - not part of its public API
         data = dict(zip(keys, encoded, strict=True))
@@ -418,6 +426,7 @@ class Map(Proxy, Watchable, Generic[V]):
     async def pop(self, key: str, **options: Unpack[WriteOptions]) -> V | None: ...
     @overload
     async def pop(self, key: str, default: D, **options: Unpack[WriteOptions]) -> V | D: ...
+    @checks_sizes
     async def pop(
         self, key: str, default: object = None, **options: Unpack[WriteOptions]
     ) -> object:
@@ -438,6 +447,7 @@ class Map(Proxy, Watchable, Generic[V]):
         self._note_revision(revision)
         return default if data is None else self._values.decode(key, data)
 
+    @checks_sizes
     async def delete(
         self,
         key: str,
@@ -488,11 +498,16 @@ class Map(Proxy, Watchable, Generic[V]):
         """
         if isinstance(keys, str):
             raise UsageError(f"delete_many({keys!r}): give a list of keys, or use delete()")
+        return await self._delete_many(list(keys), **options)
+
+    @checks_sizes
+    async def _delete_many(self, keys: list[str], **options: Unpack[WriteOptions]) -> int:
         wanted = [*map(self._key, keys)]
         revision, count = await self._write(MapMachine.folkmoot_delete_many, wanted, **options)
         self._note_revision(revision)
         return count
 
+    @checks_sizes
     async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
         """Delete all keys with a prefix. Watchers receive `Deleted` for each.
 
@@ -539,6 +554,7 @@ class Map(Proxy, Watchable, Generic[V]):
         """
         return await self._change(MapMachine.clear, **options)
 
+    @checks_sizes
     async def touch(
         self,
         key: str,
@@ -577,6 +593,7 @@ class Map(Proxy, Watchable, Generic[V]):
             return await attempt(None, options)
         return await self._if_equal(key, if_value, attempt, options)
 
+    @checks_sizes
     async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
         """Require a key's version without changing it, as a condition of a transaction.
 
@@ -639,19 +656,21 @@ class Map(Proxy, Watchable, Generic[V]):
             return function(value)
 
         return await self._modify(
-            key, compute, attempts, fence, timeout, keep_unknown, ttl, expires_at
+            key, compute, attempts, fence, keep_unknown, ttl, expires_at, timeout=timeout
         )
 
+    @checks_sizes
     async def _modify(
         self,
         key: str,
         compute: Callable[[V | None], Awaitable[V | Deletion]],
         attempts: int,
         fence: Fence | None,
-        timeout: Duration | None,
         keep_unknown: bool,
-        ttl: Duration | None = None,
-        expires_at: Timestamp | None = None,
+        ttl: Duration | None,
+        expires_at: Timestamp | None,
+        *,
+        timeout: Duration | None,
     ) -> V | None:
         """Implement `modify` with an async `compute` function.
 
@@ -698,6 +717,7 @@ class Map(Proxy, Watchable, Generic[V]):
     async def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
     @overload
     async def get(self, key: str, default: D, **options: Unpack[ReadOptions]) -> V | D: ...
+    @checks_sizes
     async def get(self, key: str, default: object = None, **options: Unpack[ReadOptions]) -> object:
         """Return a key's value, or `default` if the key is absent.
 
@@ -712,6 +732,7 @@ class Map(Proxy, Watchable, Generic[V]):
         data, _ = await self._read(MapMachine.get, self._key(key), **options)
         return default if data is None else self._values.decode(key, data)
 
+    @checks_sizes
     async def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return a key's value, version and TTL, or `None` if the key is absent.
 
@@ -745,7 +766,11 @@ class Map(Proxy, Watchable, Generic[V]):
         """
         if isinstance(keys, str):
             raise UsageError(f"get_many({keys!r}): give a list of keys, or use get()")
-        wanted, left = list(keys), Deadline(options.get("timeout"))
+        return await self._get_many(list(keys), **options)
+
+    @checks_sizes
+    async def _get_many(self, wanted: list[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
+        left = Deadline(options.get("timeout"))
         plain = [*map(self._key, wanted)]
         try:
             found, _ = await self._read(MapMachine.get_many, plain, **options)
@@ -760,6 +785,7 @@ class Map(Proxy, Watchable, Generic[V]):
             if data is not None
         )
 
+    @checks_sizes
     async def wait_for(
         self, key: str, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None
     ) -> V:
@@ -793,6 +819,7 @@ class Map(Proxy, Watchable, Generic[V]):
         data = await wait_for_key(self._resource, key, accepts, timeout, message)
         return values.decode(key, data)
 
+    @checks_sizes
     async def contains(self, key: str, **options: Unpack[ReadOptions]) -> bool:
         """Return whether a key exists.
 
@@ -1116,7 +1143,8 @@ class Map(Proxy, Watchable, Generic[V]):
     def _watch_source(self, key: str | None, prefix: str | None) -> MapSource[V]:
         if key is not None and prefix is not None:
             raise UsageError(f"{self!r}: watch a key or a prefix, not both")
-        where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
+        with local_limit_noted(self._client):
+            where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
         return MapSource(self._resource, where, self._values)
 
     async def _history_page(

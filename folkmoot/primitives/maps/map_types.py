@@ -11,6 +11,7 @@ from typing import Any, Generic, Literal, TypeVar
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.limit_advice import size_allowed
 from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.primitives.watching.subscription_table import KEY, PREFIX, PREFIX_LENGTH_MAX, Filter
 
@@ -132,5 +133,5 @@ def check_key(key: object, bytes_max: int, where: str) -> None:
     if size_bytes > bytes_max:
         raise TooLarge(
             f"{where}: key {key[:20]!r}... has {size_bytes} bytes; "
-            f"{bytes_max} are allowed (key_bytes_max)"
+            + size_allowed("key_bytes_max", bytes_max)
         )

@@ -10,6 +10,9 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar, Unpack
 
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.maps.map import Map
@@ -117,6 +120,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._pop_end(last=True, **options)
 
+    @checks_sizes
     async def _nearest(
         self, key: str | None, *, above: bool, inclusive: bool, **options: Unpack[ReadOptions]
     ) -> tuple[str, V] | None:

@@ -22,6 +22,9 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -204,6 +207,7 @@ class Queue(QueueOperator[V], Generic[V]):
         QueueMachine(found)
         return found
 
+    @checks_sizes
     async def put(
         self,
         value: V,

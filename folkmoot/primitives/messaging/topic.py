@@ -32,6 +32,9 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.client.first_call import (
+    checks_sizes,
+)
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import READER, instead
@@ -216,6 +219,7 @@ class Topic(Proxy, Generic[V]):
         """The highest revision published through this object."""
         return self._revision
 
+    @checks_sizes
     async def publish(self, message: V, **options: Unpack[WriteOptions]) -> int:
         """Publish a message.
 

@@ -29,6 +29,7 @@ from functools import lru_cache, partial
 from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeGuard, TypeVar, cast
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.limit_advice import size_allowed
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.session.codec_state import CodecState, Encoding
@@ -267,7 +268,7 @@ class Values(Generic[V]):
         if len(data) > SMALL_BYTES and len(data) > self._limit():
             raise TooLarge(
                 f"{self._at(key)}: a value of {len(data)} bytes; "
-                f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
+                f"{size_allowed('value_bytes_max', self._limit())}{self._if_larger_in_json()}"
             )
 
     def decode(self, key: str, data: bytes) -> V:
@@ -457,7 +458,7 @@ class Values(Generic[V]):
         if len(data) > self._limit():
             raise TooLarge(
                 f"{where}: a value of {len(data)} bytes in {codec}; "
-                f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
+                f"{size_allowed('value_bytes_max', self._limit())}{self._if_larger_in_json()}"
             )
         self._note_conflict(codec, data)
         return data
