@@ -92,9 +92,10 @@ def with_cluster(
     A stream, or a bulk command that sends many requests, waits for a rate quota.
     """
     from folkmoot.cli.common import running
+    from folkmoot.cli.common.slow_reader import unblocked_output
 
     async def main(signals: running.Signals) -> int:
-        async with connected(options) as cluster:
+        async with unblocked_output(options.out), connected(options) as cluster:
             cluster.client.waits_for_quota = is_stream or is_bulk
             return await use(cluster)
 

@@ -391,6 +391,7 @@ def items(
 
     Unlike `keys`, it also works on a value, counter or ID generator.
     """
+    from folkmoot.cli.common.slow_reader import make_room
 
     async def rows(target: Adapter) -> AsyncIterator[tuple[str, bytes, Record]]:
         if versions:
@@ -408,6 +409,7 @@ def items(
             row = {"key": target.label(key), "value": read(data)}
             shown = {column: row[column] for column in target.columns()} | details
             options.out.event(shown, tuple(shown.values()))
+            await make_room(options.out.file)
         if read is None:
             await tell_if_absent(target.cluster, options, target.type_name, map_name)
 

@@ -13,6 +13,7 @@ from typing import IO, TYPE_CHECKING, TextIO, cast
 from folkmoot.api.stored_values import AmbiguousCodec
 from folkmoot.cli.common.encoding import stored_info
 from folkmoot.cli.common.exits import Absent
+from folkmoot.cli.common.slow_reader import make_room
 from folkmoot.cli.contents.adapter_base import Adapter, Record
 from folkmoot.cli.contents.adapters import ADAPTERS
 from folkmoot.cli.contents.export_format import MARK, VERSION, Section, to_line
@@ -102,6 +103,7 @@ class Export:
                 owned += 1
                 continue
             self._file.write(to_line(section.to_record(entry)))
+            await make_room(self._file)
             section.count += 1
             self._count += 1
             if self._count % 1000 == 0:

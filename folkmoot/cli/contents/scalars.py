@@ -79,6 +79,7 @@ def ids(options: Options, name: str, action: str, number: int | None) -> int:
     import anyio.lowlevel
 
     from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.slow_reader import make_room
     from folkmoot.cli.contents.other_adapters import IdGeneratorAdapter
 
     if action == "get" and number is not None:
@@ -97,6 +98,7 @@ def ids(options: Options, name: str, action: str, number: int | None) -> int:
         options.applied = "no" if action == "get" else "yes"
         for one in block:
             options.out.event({"name": name, "value": one}, (one,))
+            await make_room(options.out.file)
             await anyio.lowlevel.checkpoint()  # so that Ctrl-C ends a long listing
         return ExitCode.OK
 

@@ -139,6 +139,7 @@ def sub(
     """
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.encoding import typed_values
+    from folkmoot.cli.common.slow_reader import make_room
     from folkmoot.primitives.messaging.topic import Message
 
     retention = _retention(age, remove_idle)
@@ -158,6 +159,7 @@ def sub(
                 printed += tell_message(options, message, reader(options, values))
                 if printed == count:
                     break
+                await make_room(options.out.file)
         return ExitCode.OK
 
     return with_cluster(options, use, is_stream=True)

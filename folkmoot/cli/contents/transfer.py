@@ -160,6 +160,7 @@ def _export(
 ) -> int:
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
+    from folkmoot.cli.common.slow_reader import unblocked
     from folkmoot.cli.contents.export import Export, open_output, select
 
     is_past = options.past is not None
@@ -170,8 +171,11 @@ def _export(
             open_output(output, options.out.file) as file,
             progress(options, "exporting", 0, "entries") as bar,
         ):
-            job = Export(file, bar.update)
-            await job.write(cluster, resources, options.timeout, is_past=is_past, prefixes=prefixes)
+            async with unblocked(file) as stream:  # -o may name a pipe
+                job = Export(stream, bar.update)
+                await job.write(
+                    cluster, resources, options.timeout, is_past=is_past, prefixes=prefixes
+                )
         for one in job.skipped:
             options.notice(f"skipped {one['skipped']}: {one['reason']}")
         if output != "-":

@@ -63,6 +63,7 @@ def watch(
 
     With --tagged and --json, `old` is omitted if there was no previous value.
     """
+    from folkmoot.cli.common.slow_reader import make_room
     from folkmoot.cli.common.values import SAMPLES, TypedValues
     from folkmoot.primitives.watching.watch import Resync
 
@@ -93,6 +94,7 @@ def watch(
                 printed += 1
                 if printed == count:
                     break
+                await make_room(options.out.file)
 
     return with_adapter(options, map_name, kind, use, is_stream=True)
 
