@@ -65,7 +65,11 @@ class _Delivery(Loop):
         if not self.is_closed:
             reports = stuck_callback_reported(client, self.title, lambda: self._item)
             self._until_stopped.enter_context(reports)
-            await subscribe(self.stream, client, Deadline(timeout))
+            try:
+                await subscribe(self.stream, client, Deadline(timeout))
+            except UsageError:
+                self.stream = None  # it may belong to another reader, so `stop` must not close it
+                raise
 
     async def next(self, client: SessionDriver[Any]) -> object:
         self._item = None

@@ -467,7 +467,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     def touch(
         self,
         key: str,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         if_version: int | None = None,
@@ -478,7 +478,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
         Args:
             key: The key.
-            ttl: Seconds until the key expires. `None` means never.
+            ttl: Seconds until the key expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: The version that the key must have.
             if_value: The value that the key must currently have.
@@ -2999,7 +3000,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         self,
         key: str,
         value: V,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
@@ -3009,7 +3010,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Args:
             key: The key, a string without NUL characters.
             value: The value.
-            ttl: Seconds until the pair expires. `None` means never.
+            ttl: Seconds until the pair expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
@@ -4011,7 +4013,7 @@ class Set(Watchable, Proxy[_set.Set]):
     def touch(
         self,
         element: str,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
@@ -4020,7 +4022,8 @@ class Set(Watchable, Proxy[_set.Set]):
 
         Args:
             element: The element.
-            ttl: Seconds until the element expires. `None` means never.
+            ttl: Seconds until the element expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 

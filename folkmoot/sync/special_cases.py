@@ -91,7 +91,7 @@ def schedule_worker(
     grace: Duration | None,
 ) -> Worker:
     """Implement `Schedule.worker()`, whose concurrency is always 1."""
-    slots = schedule._async._slots(catch_up, overlap)
+    slots = schedule._async._slots(function, catch_up, overlap)
     return Worker(schedule, function, (1, ttl, grace), slots, Firing)
 
 

@@ -13,6 +13,7 @@ def test_any_order():
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256
 from random import Random
@@ -20,7 +21,9 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.client.caller_line import caller_line
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.applying.answers import carry, carry_error
@@ -586,6 +589,7 @@ def check_machine(
         AssertionError: The machine violated its contract.
     """
     history = _History(twins(kind, config, previous), operations, Random(seed))
+    _warn_of_ignored_hooks(kind)
     digest = history.run(steps, seed)
     never = sorted(name for name, fits in history.fitted.items() if not fits)
     assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
@@ -597,6 +601,15 @@ def check_machine(
         history.go_over_to(kind.type_version)
         history.run(_UPGRADE_STEPS, seed, always_restores=True)
     return digest
+
+
+def _warn_of_ignored_hooks(kind: type[Machine]) -> None:
+    for name, hook in kind.folkmoot_shadowed.items():
+        if name not in kind.commands and name not in kind.queries:
+            form = f"@property def {name}(self)"
+            if not isinstance(hook, property):
+                form = f"def {name}({', '.join(inspect.signature(hook).parameters)})"
+            report_unapplied("hook", caller_line(), kind.__name__, name, form)
 
 
 @attrs.define

@@ -12,7 +12,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import LimitsConfig
-from folkmoot.transport.memory import MemoryNetwork
+from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.runner import cli
 
@@ -109,7 +109,7 @@ async def test_an_error_says_how_to_change_its_replicated_limit(program, limit, 
 @pytest.mark.parametrize(("timeout", "wait_s"), [(None, 2), (30, 2), (0.5, 0.5), (0, 0)])
 def test_without_a_server_the_wait_ends_after_two_seconds_or_the_timeout(timeout, wait_s):
     async def main():
-        async with Client(["nowhere:1"], MemoryNetwork().transport("client")) as client:
+        async with Client(["nowhere:1"], MemoryTransport(MemoryNetwork())) as client:
             pairs = folkmoot.Cluster(["nowhere:1"], None, client=client).multi_map("r")
             started = anyio.current_time()
             with pytest.raises(folkmoot.TooLarge, match="local limit"):
@@ -124,7 +124,7 @@ def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_pat
     old, new, backup = (tmp_path / name for name in ("old", "new", "backup"))
     with folkmoot.sync.open(old) as cluster:
         cluster.counter("n").add()
-    cli(f"snapshot save {backup} --data-dir {old}")
+    cli(f"snapshot save {backup} --data {old}")
     names = "key_bytes_max", "value_bytes_max", "frame_bytes_max"
     settings = " ".join(f"--set limits.{name}={getattr(RAISED, name)}" for name in names)
     cli(f"snapshot restore {backup} --data-dir {new} --embedded {settings}")

@@ -3,7 +3,9 @@
 import ast
 import inspect
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 
+import anyio
 import pytest
 
 import folkmoot
@@ -12,9 +14,11 @@ from folkmoot.core.client.client import Client
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.sync.runtime import log_thread
+from folkmoot.testing import check_machine
 from tests import ROOT
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.gateway.harness import running
+from tests.support.polling import wait_until
 
 DOCS = ROOT / "docs"
 
@@ -26,6 +30,10 @@ CASES = [
     ("downtime_kept", "limits: count_downtime=False",
      "(tmp / 'count_downtime').touch(); open(tmp, count_downtime=x)", None, False),
     ("grant_ttl", "gateway: --max-ttl", "await http(f'POST locks/l/acquire?ttl={x}')", 30, 31),
+    ("hook", "custom-primitives-advanced: wrong form", "hook(stored_bytes=x(lambda self: 0))",
+     property, lambda method: method),
+    ("hook", "custom-primitives-advanced: wrong form", "hook(watches_of=x)",
+     lambda self, session: 0, lambda self: 0),
     ("hopeless_delay", "primitives/queue: ignores `delay=`",
      "await (await job(c)).fail(delay=5, is_hopeless=x)", False, True),
     ("id_fence", "primitives/id_generator: fence=",
@@ -42,6 +50,10 @@ CASES = [
      {}, {"token": None}),
     ("reason", "primitives/queue: 200 bytes",
      "await (await job(c)).fail(reason='é' * x)", 100, 101),
+    ("schedule_name", "primitives/schedule: its own name",
+     "await two_jobs(c, partial(noop, x), 3600)", "same", "other"),
+    ("schedule_name", "primitives/schedule: its own name",
+     "await two_jobs(c, partial(noop, 'same'), x)", 3600, 7200),
     ("session_timeout", "limits: limits.session_timeout_max_s", "await session(x)", 60, 61),
     ("skip", "primitives/lock: skip=True", "c.exclusive('l', skip=x, timeout=5)", False, True),
     ("skip", "primitives/lock: skip=True",
@@ -52,6 +64,10 @@ CASES = [
      "async with c.topic('t').subscribe(): await c.topic('t').subscribers()", 2, 1),
     ("timezone", "primitives/schedule: ignores `timezone=`",
      "c.schedule('s', every=60, timezone=x)", "UTC", "Europe/Oslo"),
+    ("touch", "primitives/map: ttl=None", "await c.map('m').touch('k', *x)", [None], []),
+    ("touch", "primitives/map: ttl=None", "await c.set('s').touch('k', **x)",
+     {"expires_at": 4e9}, {}),
+    ("touch", "primitives/map: ttl=None", "await c.multi_map('m').touch('k', 1, *x)", [5], []),
     ("url", "limits: count_downtime",
      "open(x, count_downtime=True)", "shared://./d", "folkmoot://127.0.0.1:1"),
     ("url", "limits: session_lifetime",
@@ -66,6 +82,36 @@ ELSEWHERE = {
     "grace": "unit/cli/test_unused_options.py",
     "tooz_option": "e2e/frameworks/test_tooz.py",
 }
+
+
+class Empty(folkmoot.Machine):
+    type_name = "test.empty"
+
+    @folkmoot.command
+    def draft(self, context: folkmoot.Context) -> None:
+        """A command with a hook's name is no mistake."""
+
+    def snapshot(self):
+        return None
+
+    def restore(self, data):
+        pass
+
+
+def hook(**members):
+    check_machine(type("Hooked", (Empty,), members), lambda *_: [("draft", [])], steps=1)
+
+
+async def noop(argument, firing):
+    pass
+
+
+async def two_jobs(cluster, function, every):
+    async with (
+        cluster.schedule("s", every=3600).worker(partial(noop, "same")),
+        cluster.schedule("s", every=every).worker(function),
+    ):
+        await anyio.wait_all_tasks_blocked()
 
 
 async def job(cluster):
@@ -120,6 +166,38 @@ async def test_an_ignored_option_warns_once_and_is_documented(case, caplog, monk
     assert set(unapplied._logged) == {rule}
     page, words = manual.split(": ")
     assert words in (DOCS / f"{page}.md").read_text("utf-8")
+
+
+def touch_in_transaction(cluster):
+    with cluster.transaction() as transaction:
+        transaction.do(cluster.map("m").touch, "k")
+
+
+def touch_directly(cluster):
+    assert all(cluster.map("m").touch("k") for _ in range(50))
+
+
+def start_second_job(cluster):
+    cluster.schedule("s", every=3600).worker(print).start()
+
+
+def run_second_job(cluster):
+    cluster.schedule("s", every=0.01).run(lambda _: 1 / 0, ends_on_error=True)
+
+
+@pytest.mark.parametrize(
+    "mistake", [touch_in_transaction, touch_directly, start_second_job, run_second_job]
+)
+def test_a_likely_mistake_is_reported_at_a_blocking_callers_line(mistake, monkeypatch):
+    monkeypatch.setattr(unapplied, "_logged", {})
+    with folkmoot.sync.open("memory://") as cluster, suppress(ZeroDivisionError):
+        cluster.map("m").set("k", 1, ttl=60)
+        cluster.schedule("s", every=3600).worker(repr).start()
+        wait_until(lambda: any(one.name == "s" for one in cluster.resources()))
+        mistake(cluster)
+        wait_until(lambda: any(unapplied._logged.values()))
+    ((text,),) = unapplied._logged.values()
+    assert text.startswith(f"{__file__}:{mistake.__code__.co_firstlineno + 1}: ")
 
 
 def test_every_rule_has_a_case():

@@ -10,7 +10,6 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from folkmoot.cli.contents.import_source import LineError
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import StorageError, UsageError
 from folkmoot.primitives.maps.map_entries import RawEntry
@@ -50,19 +49,14 @@ class Spool:
         query = "SELECT key, data, ttl, expires_at FROM entries WHERE section = ? ORDER BY key"
         return (RawEntry(key.decode(), *rest) for key, *rest in self._execute(query, (section,)))
 
-    def check_sizes(self, limits: LimitsConfig) -> None:
-        """Raise LineError for the first key or value that the cluster would reject."""
-        row = self._execute(
-            "SELECT line, length(key), length(data) FROM entries"
-            " WHERE length(key) > ? OR length(data) > ? LIMIT 1",
-            (limits.key_bytes_max, limits.value_bytes_max),
-        ).fetchone()
-        if row is not None:
-            what, size = ("key", row[1]) if row[1] > limits.key_bytes_max else ("value", row[2])
-            limit = getattr(limits, setting := f"{what}_bytes_max")
-            raise LineError(
-                row[0], f"the {what} has {size} bytes; the limit is {limit} ({setting})"
-            )
+    def oversized(self, section: int, limits: LimitsConfig) -> Iterator[tuple[int, RawEntry]]:
+        """Yield the line and entry of each key or value that exceeds the cluster's limits."""
+        rows = self._execute(
+            "SELECT line, key, data, ttl, expires_at FROM entries"
+            " WHERE section = ? AND (length(key) > ? OR length(data) > ?)",
+            (section, limits.key_bytes_max, limits.value_bytes_max),
+        )
+        return ((line, RawEntry(key.decode(), *rest)) for line, key, *rest in rows)
 
 
 @contextmanager

@@ -25,12 +25,19 @@ _RECORDS_MIN = 3
 
 
 async def check_types(
-    target: Adapter, codec: Codec, spool: Spool, section: int, *, keeps_others: bool = True
+    target: Adapter,
+    codec: Codec,
+    spool: Spool,
+    section: int,
+    *,
+    keeps_others: bool,
+    overwrites: bool,
 ) -> None:
     """Compare each value with the one it replaces or, for a new key, with those that stay.
 
     New keys are not compared with other keys of the file, or an interrupted import of mixed types
-    could not be repeated. Both sides are in key order, so the check streams.
+    could not be repeated. Both sides are in key order, so the check streams. Without `overwrites`,
+    existing keys are not checked.
     """
     if codec == "bytes" or not (samples := await target.samples(SAMPLES)):
         return
@@ -49,7 +56,7 @@ async def check_types(
             if old is None or old.key != new.key:
                 for value in decode(new.data):
                     problem = _new_problem(value, kept, kept_fields)
-            elif old.data != new.data:
+            elif overwrites and old.data != new.data:
                 for before, value in zip(decode(old.data), decode(new.data), strict=False):
                     problem = _change_problem(value, before, fields)
             if problem:

@@ -16,6 +16,7 @@ from folkmoot.cli.contents.import_source import LineError, Member, Notify, Sourc
 from folkmoot.cli.contents.import_spool import Spool
 from folkmoot.cli.contents.import_types import check_types
 from folkmoot.cli.contents.map_adapters import MultiMapAdapter, StoredAsMap
+from folkmoot.core.diagnostics.limit_advice import size_allowed
 from folkmoot.core.errors import ResourceTypeError, UsageError
 from folkmoot.primitives.maps.map_entries import RawEntry
 from folkmoot.primitives.values.json_form import to_form
@@ -40,12 +41,15 @@ async def plain_section(target: Adapter, codec: str | None) -> Section:
 class Import:
     """The contents of one file. Only `write` and `add_missing` change the cluster."""
 
-    def __init__(self, spool: Spool, notify: Notify, *, replaces: bool = False) -> None:
+    def __init__(
+        self, spool: Spool, notify: Notify, *, replaces: bool = False, overwrites: bool = True
+    ) -> None:
         self.sections: list[Section] = []
         self.has_written = False
         self._prefixes: list[str] = []
         """The name prefixes of which the export has every data resource that existed."""
         self._spool, self._notify, self._replaces = spool, notify, replaces
+        self._overwrites = overwrites
 
     @property
     def count(self) -> int:
@@ -165,13 +169,33 @@ class Import:
 
     async def check(self, cluster: Cluster, timeout_s: float) -> None:
         """Compare the file with the cluster's limits and existing resources."""
-        self._spool.check_sizes(cluster.client.limits)
         for number, section in enumerate(self.sections):
             first = next(self._spool.entries(number), None)
             try:
                 await _check_target(cluster, section, first, timeout_s)
             except UsageError as error:
                 raise LineError(section.line, error) from None
+            target = section.adapter(cluster, section.name, timeout_s, section.settings)
+            await self._check_sizes(target, number)
+
+    async def _check_sizes(self, target: Adapter, number: int) -> None:
+        """Raise LineError for a key or value that would be written, and is too large."""
+        limits = target.cluster.client.limits
+        for line, entry in self._spool.oversized(number, limits):
+            what, size_bytes = "key", len(entry.key.encode())
+            if size_bytes <= limits.key_bytes_max:
+                what, size_bytes = "value", len(entry.data)
+                if not await self._would_write(target, number, entry):
+                    continue
+            allowed = size_allowed(setting := f"{what}_bytes_max", getattr(limits, setting))
+            raise LineError(line, f"the {what} has {size_bytes} bytes; {allowed}")
+
+    async def _would_write(self, target: Adapter, number: int, entry: RawEntry) -> bool:
+        if self._overwrites:
+            return True
+        # Only keys are added independently. A list is compared with the file as a whole.
+        entries = iter([entry]) if isinstance(target, StoredAsMap) else self._spool.entries(number)
+        return sum([count async for count in target.add_missing(entries, dry_run=True)]) > 0
 
     async def lacking(self, cluster: Cluster, timeout_s: float) -> list[str]:
         """With --replace, name the data resources that the export covers but does not contain."""
@@ -190,7 +214,12 @@ class Import:
             target = section.adapter(cluster, section.name, timeout_s)
             keeps_others = not self._replaces
             await check_types(
-                target, section.encoding, self._spool, number, keeps_others=keeps_others
+                target,
+                section.encoding,
+                self._spool,
+                number,
+                keeps_others=keeps_others,
+                overwrites=self._overwrites,
             )
 
     async def count_surplus(self, cluster: Cluster, timeout_s: float) -> None:

@@ -304,7 +304,7 @@ def import_(
 
     # The file is read with no session open, because a slow pipe would let one expire.
     with open_spool() as spool, click.open_file(file, "rb") as stream:
-        job = Import(spool, options.notice, replaces=replace)
+        job = Import(spool, options.notice, replaces=replace, overwrites=not missing)
         with progress(options, "validating", 0 if file == "-" else os.path.getsize(file)) as bar:
             source = Source(stream, bar.update)
             if not (head := source.peek(256)):

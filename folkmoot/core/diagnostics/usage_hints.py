@@ -22,7 +22,7 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
-from types import FunctionType
+from types import FrameType, FunctionType
 from typing import Any, NoReturn, TypeVar
 
 from folkmoot.core.errors import UsageError
@@ -189,8 +189,19 @@ def has_caller() -> bool:
 
     It has not if the event loop runs a call on behalf of a thread, or as a task of its own.
     """
-    package = _outside_frame().f_globals.get("__name__", "").partition(".")[0]
-    return package not in ("anyio", "trio", "uvloop") and package not in sys.stdlib_module_names
+    return calling_frame(inspect.currentframe()) is not None
+
+
+def calling_frame(innermost: FrameType | None) -> FrameType | None:
+    """Return a stack's frame that called into Folkmoot, or None if it is not the application's."""
+    frame = innermost
+    while frame is not None and not frame.f_code.co_filename.startswith(_PACKAGE):
+        frame = frame.f_back
+    while frame is not None and frame.f_code.co_filename.startswith(_PACKAGE):
+        frame = frame.f_back
+    package = frame.f_globals.get("__name__", "").partition(".")[0] if frame else ""
+    is_loop = package in ("anyio", "trio", "uvloop") or package in sys.stdlib_module_names
+    return None if is_loop else frame
 
 
 def _outside_frame() -> Any:

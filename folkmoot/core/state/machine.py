@@ -138,7 +138,7 @@ class Machine:
     - Require a permission other than `write` for a command or `read` for a query: `action`,
       `@kit.needs("publish")`, `@kit.operates`.
     - Report expensive work, so that other work moves to the next batch: `context.worked`.
-    - Count towards quotas: `stored_bytes`.
+    - Count towards quotas: the property `stored_bytes`.
     - Appear in the web console and `folkmoot explain`: `owned_by`, a `describe` query,
       `context.note`.
     - Take part in deadlock detection: `has_claim`, `is_before`, `held_up`.

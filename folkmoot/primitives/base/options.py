@@ -30,7 +30,7 @@ class _Omitted(Enum):
 
 
 OMITTED: Any = _Omitted.OMITTED
-"""The default of a destructive call's filter argument, to tell omission from an explicit None."""
+"""The default of a destructive call's argument, to tell omission from an explicit None."""
 
 
 def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | None:

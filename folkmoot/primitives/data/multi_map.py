@@ -20,7 +20,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.old_servers import lacks_query
-from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
@@ -99,7 +99,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         self,
         key: str,
         value: V,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
@@ -109,7 +109,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         Args:
             key: The key, a string without NUL characters.
             value: The value.
-            ttl: Seconds until the pair expires. `None` means never.
+            ttl: Seconds until the pair expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 

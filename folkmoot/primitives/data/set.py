@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_machine import KEEP
@@ -95,7 +95,7 @@ class Set(Mapped[bytes], Watchable):
     async def touch(
         self,
         element: str,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
@@ -104,7 +104,8 @@ class Set(Mapped[bytes], Watchable):
 
         Args:
             element: The element.
-            ttl: Seconds until the element expires. `None` means never.
+            ttl: Seconds until the element expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 

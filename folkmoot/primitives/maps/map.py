@@ -31,12 +31,14 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 
 import anyio
 
+from folkmoot.core.client.caller_line import caller_line
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.first_call import (
     checks_sizes,
     local_limit_noted,
 )
 from folkmoot.core.client.resource import Operation
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     BadCommand,
@@ -53,6 +55,7 @@ from folkmoot.core.state.contract.signature import INDEX_MAX
 from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
 from folkmoot.primitives.base.options import (
+    OMITTED,
     Fence,
     ReadOptions,
     Timestamp,
@@ -558,7 +561,7 @@ class Map(Proxy, Watchable, Generic[V]):
     async def touch(
         self,
         key: str,
-        ttl: Duration | None = None,
+        ttl: Duration | None = OMITTED,
         *,
         expires_at: Timestamp | None = None,
         if_version: int | None = None,
@@ -569,7 +572,8 @@ class Map(Proxy, Watchable, Generic[V]):
 
         Args:
             key: The key.
-            ttl: Seconds until the key expires. `None` means never.
+            ttl: Seconds until the key expires. `None` means never. Omitting both this and
+                `expires_at` means the same, but logs a warning.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: The version that the key must have.
             if_value: The value that the key must currently have.
@@ -581,7 +585,9 @@ class Map(Proxy, Watchable, Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
-        key, ttl_ms = self._key(key), time_to_live(ttl, expires_at)
+        key, ttl_ms = self._key(key), time_to_live(None if ttl is OMITTED else ttl, expires_at)
+        if ttl is OMITTED and expires_at is None:
+            report_unapplied("touch", caller_line())
         if if_version is None and if_value is _UNSET:
             return await self._try(MapMachine.touch, key, ttl_ms, **options)
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)

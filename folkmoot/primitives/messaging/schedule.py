@@ -54,6 +54,7 @@ from folkmoot.primitives.grants.guarded_grant import (
     is_caused_by_loss,
 )
 from folkmoot.primitives.messaging.job_context import call_as_job
+from folkmoot.primitives.messaging.schedule_jobs import ScheduledJob
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.task import is_wrong_function
 from folkmoot.primitives.messaging.worker import Worker
@@ -184,11 +185,12 @@ class Schedule(Held):
         check_function(function)
         job = partial(call_as_job, function)
         retry = Retry(self._client, NO_DEADLINE, also=(TaskLost, NotHeld))
-        due = await self._first_due(retry, catch_up=catch_up)
-        while True:
-            due, firing = await self._contend(due, self._fire, retry, overlap=overlap)
-            await self._work(job, firing, overlap=overlap, is_fatal=is_fatal)
-            due = self._due_after(due, overlap=overlap)
+        with ScheduledJob(function, self._when()).running(self._resource):
+            due = await self._first_due(retry, catch_up=catch_up)
+            while True:
+                due, firing = await self._contend(due, self._fire, retry, overlap=overlap)
+                await self._work(job, firing, overlap=overlap, is_fatal=is_fatal)
+                due = self._due_after(due, overlap=overlap)
 
     def worker(
         self,
@@ -224,7 +226,9 @@ class Schedule(Held):
         Raises:
             UsageError: The schedule was created without a cron expression or interval.
         """
-        return Worker(self, function, Limits.of(1, ttl, grace), self._slots(catch_up, overlap))
+        return Worker(
+            self, function, Limits.of(1, ttl, grace), self._slots(function, catch_up, overlap)
+        )
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
         """Return the last occurrence that fired and the current worker.
@@ -244,9 +248,9 @@ class Schedule(Held):
         """
         await self._write(ScheduleMachine.forget, **options)
 
-    def _slots(self, catch_up: bool, overlap: bool) -> NewSlot:
-        self._when()  # fail in `worker()` itself if the schedule has no timing
-        return partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
+    def _slots(self, function: object, catch_up: bool, overlap: bool) -> NewSlot:
+        job = ScheduledJob(function, self._when())  # fails now if the schedule has no timing
+        return partial(ScheduleSlot, job=job, catch_up=catch_up, overlap=overlap)
 
     async def _first_due(self, retry: Retry, *, catch_up: bool) -> float:
         when = self._when()
@@ -435,14 +439,20 @@ class ScheduleSlot(Slot[Firing]):
 
     _overlap = "It was abandoned and may overlap the next occurrence"
 
-    def __init__(self, pool: Pool, function: Function, *, catch_up: bool, overlap: bool) -> None:
+    def __init__(
+        self, pool: Pool, function: Function, *, job: ScheduledJob, catch_up: bool, overlap: bool
+    ) -> None:
         super().__init__(pool, function)
         self._schedule: Schedule = pool.proxy
-        self._catches_up, self._waits = catch_up, overlap
+        self._scheduled, self._catches_up, self._waits = job, catch_up, overlap
         self._is_recording = False
 
     async def run(self) -> None:
         """Run occurrences until the pool closes or abandons this slot."""
+        with self._scheduled.running(self._schedule._resource):
+            await self._run_occurrences()
+
+    async def _run_occurrences(self) -> None:
         schedule, retry, overlap = self._schedule, self._pool.retry, self._waits
         due = None
         while self.continues():

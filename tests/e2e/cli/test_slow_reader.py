@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import folkmoot.sync
+from tests.support.cli.runner import cli
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="select() needs a POSIX pipe")
@@ -22,7 +23,7 @@ STREAMS = {
     "items m": COUNT,
     "export m": COUNT + 3,
     "export m -o /dev/stdout": COUNT + 4,
-    "id next i 50000": 50_000,
+    "ids i next 50000": 50_000,
 }
 
 
@@ -62,7 +63,7 @@ def test_a_slow_reader_costs_no_session_and_no_output(url, cluster):
         commands = {line: stack.enter_context(stalled(url, line)) for line in [*STREAMS, "keys m"]}
         time.sleep(2.5)  # longer than the sessions' timeout
         # A stream that buffered all its output would have ended its session, as `keys` has.
-        assert len(cluster.run(lambda: cluster._async.client.admin("sessions"))) == len(STREAMS) + 1
+        wait_until(lambda: len(cli("status --sessions", url=url).rows) == len(STREAMS) + 1)
         for line, (child, output) in commands.items():
             assert len(output.readlines()) == STREAMS.get(line, COUNT), line
             assert child.wait(30) == 0

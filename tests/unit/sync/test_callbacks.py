@@ -195,3 +195,13 @@ async def test_closing_under_an_async_callback_s_lock_is_no_failure(caplog):
         await cluster.map("m").on_change(hold, initial=True)
         await holds.wait()
     assert not caplog.messages
+
+
+def test_a_refused_second_callback_leaves_the_first_running():
+    with folkmoot.sync.open("memory://") as cluster:
+        watch, seen = cluster.map("m").watch(), queue.SimpleQueue()
+        with watch.on_change(seen.put):
+            with pytest.raises(folkmoot.UsageError, match="entered before"):
+                watch.on_change(print)
+            cluster.map("m").set("k", 1)
+            assert seen.get(timeout=10).value == 1

@@ -86,3 +86,15 @@ def test_the_remedy_for_another_codec_keeps_newer_writes(shell, application):
     assert 'edit the "resource" field' in error
     shell("import - --missing", stdin=text.replace('"resource": "b"', '"resource": "copy"'))
     assert [shell(f"keys {name}") for name in ("a", "b", "copy")] == ["old", "new", "old"]
+
+
+@pytest.mark.parametrize("unwritable", [None, "x" * 600_000], ids=["type", "size"])
+def test_only_values_that_will_be_written_are_checked(shell, application, unwritable):
+    settings = application.map("r")
+    settings.set_many({"banner": "Sale", "workers": 4})
+    assert added(shell, json.dumps({"banner": unwritable, "theme": "dark"}), "--into r") == 1
+    assert settings.get("banner") == "Sale"
+    for new, problem in ("8", "different type"), ("x" * 600_000, "value_bytes_max"):
+        text = json.dumps({"a": 1, "banner": "", "theme": "", "threads": new})
+        assert problem in shell("import - --missing --into r", 2, stdin=text)
+    assert not settings.contains("a")

@@ -116,3 +116,14 @@ def test_callbacks_continue_after_failover_and_session_loss():
     simulate(main, seed=1)
     first, resync, last = changes
     assert (first.value, resync.snapshot, last.value, messages) == (1, {"k": 2}, 3, [1, 2, 3])
+
+
+async def test_a_refused_second_callback_leaves_the_first_running():
+    async with folkmoot.open("memory://") as cluster:
+        watch, called = cluster.map("m").watch(), anyio.Event()
+        async with watch.on_change(lambda _: called.set()):
+            with pytest.raises(folkmoot.UsageError, match="entered before"):
+                await watch.on_change(print)
+            await cluster.map("m").set("k", 1)
+            with anyio.fail_after(10):
+                await called.wait()
