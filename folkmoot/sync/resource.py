@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, TypeVarTuple, overload
+from typing import Any, TypeVar, TypeVarTuple, Unpack, overload
 
 from folkmoot.core.client import resource
 from folkmoot.core.client.resource import Fence, Operation
@@ -20,8 +20,8 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
     @overload
     def command(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
         lease: Lease | None = None,
@@ -71,8 +71,8 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
     @overload
     def query(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         consistency: Consistency | str = Consistency.LINEARIZABLE,
         at_least: int = 0,
         timeout: Duration | None = None,

@@ -170,7 +170,8 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
 
 
 def _dead(name: str, figures: Mapping[str, float]) -> Finding:
-    advice = f"`folkmoot queue dead {shlex.quote(name)}` shows why. Retry or discard them."
+    command = f"folkmoot queue dead {shlex.quote(name)}"
+    advice = f"`{command}` shows why. Retry them with `{command} --retry`, or pass `--discard`."
     text = f"queue {name!r} has {figures['dead']:,}"
     if figures["dropped"]:
         text += f", and has dropped {figures['dropped']:,} at its limit"

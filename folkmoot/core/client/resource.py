@@ -19,6 +19,7 @@ from typing import (
     Self,
     TypeVar,
     TypeVarTuple,
+    Unpack,
     overload,
 )
 
@@ -491,8 +492,8 @@ class ResourceHandle:
     @overload
     async def command(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         timeout: Duration | None = None,
         fence: Fence | Scope | None = None,
         lease: Owner | None = None,
@@ -549,8 +550,8 @@ class ResourceHandle:
     @overload
     def send(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         fence: Fence | Scope | None = None,
         lease: Owner | None = None,
     ) -> Call[R]: ...
@@ -599,8 +600,8 @@ class ResourceHandle:
     @overload
     async def query(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         consistency: Consistency | str = Consistency.LINEARIZABLE,
         at_least: int = 0,
         timeout: Duration | None = None,

@@ -1,5 +1,7 @@
 """Warnings about calls that succeed although an argument was ignored or a limit cut something.
 
+Likely mistakes are reported here too. Their texts start with the result of `caller_line()`.
+
 They go to the log, because `warnings.warn` would stop programs that treat warnings as errors. New
 code should refuse such a call instead. `tests/contracts/test_unapplied.py` needs a case for each
 rule.

@@ -278,6 +278,27 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
 The first match applies. A new wording must keep any fragment that other code looks for.
 """
 
+_LABEL = {"acquire: label": "label"}
+_VERSIONS = dict.fromkeys(
+    (f"{one}: if_version" for one in ("folkmoot_touch_if", "folkmoot_delete_if", "cut_leaf")),
+    "if_version",
+)
+_ARGUMENTS: dict[str, dict[str, str]] = {
+    **dict.fromkeys(("map", "sorted_map", "counter_map", "value"), _VERSIONS),
+    **dict.fromkeys(("lock", "read_write_lock"), _LABEL),
+    "election": {"campaign: priority": "priority"},
+    "latch": dict.fromkeys(("reset: total", "count_down: total", "wait: total"), "count"),
+    "list": {"insert: values": "values"},
+    "rate_limiter": {"enqueue: count": "count", "acquire: count": "count"},
+    "registry": {"join: name": "service, with a trailing '/',"},
+    "semaphore": {"acquire: permits": "permits", **_LABEL},
+    "topic": {"consume: cursor": "the cursor's name", "consume: since": "since"},
+    "tree": {"grow: path": "path", **_VERSIONS},
+}
+"""For each built-in type: the "command: parameter" with which a machine rejects an argument, and
+the caller's name for it. Commands that only a method of the same name sends need no entry.
+"""
+
 
 def with_rescue_advice(message: str) -> str:
     """Append instructions for saving a broken resource's state to its error message."""
@@ -294,8 +315,15 @@ def reword(error: errors.FolkmootError, type_name: str, name: str) -> None:
     """Replace a known replicated message in place. The class, code and data stay the same."""
     if type(error) is errors.ResourceBroken:
         error.args = (with_rescue_advice(error.args[0]),)
+    message = replicated = error.args[0] if error.args else ""
+    if type(error) is errors.BadCommand:
+        for internal, public in _ARGUMENTS.get(type_name, {}).items():
+            if message.startswith(f"{internal} "):
+                message = public + message.removeprefix(internal)
     for pattern, template in _MESSAGES.get(type(error), {}).items():
-        if match := re.fullmatch(pattern, error.args[0]):
-            resource = f"{type_name.replace('_', ' ')} {name!r}: " if name else ""
-            error.args = (resource + template.format(*match.groups()),)
-            return
+        if match := re.fullmatch(pattern, message):
+            message = template.format(*match.groups())
+            break
+    if message != replicated:
+        resource = f"{type_name.replace('_', ' ')} {name!r}: " if name else ""
+        error.args = (resource + message,)

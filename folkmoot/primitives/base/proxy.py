@@ -11,7 +11,7 @@ import inspect
 import operator
 from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple, Unpack
 
 from folkmoot.core.client import first_call
 from folkmoot.core.client.resource import Operation, Owner
@@ -95,8 +95,8 @@ class Proxy:
 
     def _write(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         fence: Fence | None = None,
         lease: Owner | None = None,
         timeout: Duration | None = None,
@@ -137,8 +137,8 @@ class Proxy:
 
     def _read(
         self,
-        operation: Operation[*Args, R],
-        *args: *Args,
+        operation: Operation[Unpack[Args], R],
+        *args: Unpack[Args],
         consistency: Consistency | str = Consistency.LINEARIZABLE,
         at_least: int = 0,
         timeout: Duration | None = None,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import Any
 
 from folkmoot.core.client.resource import Call, ResourceHandle
-from folkmoot.core.errors import BadCommand, UsageError
+from folkmoot.core.errors import BadCommand, ConfigError, UsageError
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings_machine import ConfigurableMachine
@@ -18,6 +18,17 @@ class _ConfigureCall(Call[dict[str, int]]):
 
     def _warn(self) -> None:
         """Suppress the warning about mismatched settings, since this call has replaced them."""
+
+
+def milliseconds(duration: Duration, name: str, least_ms: int, most_ms: int) -> int:
+    """Convert a setting to its machine's unit. Raises ConfigError in the caller's unit."""
+    duration_ms = round(seconds(duration, name) * 1000)
+    if not least_ms <= duration_ms <= most_ms:
+        raise ConfigError(
+            f"{name}={duration!r}: it must lie between {least_ms / 1000:g} and "
+            f"{most_ms // 1000:,} seconds"
+        )
+    return duration_ms
 
 
 async def write_settings(

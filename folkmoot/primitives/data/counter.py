@@ -109,9 +109,12 @@ class Counter(Waiting, Watchable):
         except (TypeError, ValueError):
             text = f"bounds={bounds!r}: expected (lowest, highest), with None for no bound"
             raise ConfigError(text) from None
-        config = {"low": low, "high": high}
-        CounterMachine({name: bound for name, bound in config.items() if bound is not None})
-        return {name: bound for name, bound in config.items() if bound is not None}
+        config = {name: one for name, one in (("low", low), ("high", high)) if one is not None}
+        for name, bound in config.items():
+            if wrong := CounterMachine.folkmoot_settings[name].fault(bound):
+                raise ConfigError(f"bounds={bounds!r}: the {name} bound {wrong}")
+        CounterMachine(config)
+        return config
 
     @property
     def revision(self) -> int:

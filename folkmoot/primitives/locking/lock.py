@@ -26,14 +26,14 @@ from typing import Any, Literal, Unpack
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
-from folkmoot.core.types import Duration, seconds
+from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
 from folkmoot.primitives.base.options import OMITTED, ReadOptions, selection
-from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.base.settings import milliseconds, read_settings, write_settings
 from folkmoot.primitives.grants.call_origin import acquires
 from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
 from folkmoot.primitives.grants.lease import Lease, lease_request
-from folkmoot.primitives.locking.lock_machine import LockMachine, LockState
+from folkmoot.primitives.locking.lock_machine import LOCK_DELAY_MAX_MS, LockMachine, LockState
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
@@ -133,9 +133,7 @@ class Lock(Entered, Watchable):
         """Validate `lock_delay`, and return the configuration for a new lock's machine."""
         if lock_delay is None:
             return {}
-        config = {"lock_delay_ms": round(seconds(lock_delay, "lock_delay") * 1000)}
-        LockMachine(config)
-        return config
+        return {"lock_delay_ms": milliseconds(lock_delay, "lock_delay", 0, LOCK_DELAY_MAX_MS)}
 
     def hold(
         self,
@@ -263,6 +261,8 @@ class Lock(Entered, Watchable):
             NotHeld: `token` is not the current holder's token.
         """
         token = selection(token, self, "break_lock(token=None)", "removes any holder")
+        if type(token) is int:
+            integer(token, "token")
         broken = await self._resource.command(LockMachine.break_lock, token, timeout=timeout)
         return broken or None
 

@@ -22,6 +22,7 @@ from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     BadCommand,
+    ConfigError,
     FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
@@ -73,6 +74,8 @@ def _whole_rate(rate: Any, per_s: float) -> tuple[int, int]:
     exact_ms = round(per_s * 1000 * math.ceil(rate) / rate, 6)
     if math.ceil(exact_ms) > 1.01 * exact_ms:
         raise UsageError(f"rate={rate!r}: per={per_s:g} is too short for a fraction; scale both up")
+    if RateLimiterMachine.folkmoot_settings["per_ms"].fault(math.ceil(exact_ms)):
+        raise ConfigError(f"rate={rate!r}, per={per_s:g}: a permit would take decades; raise rate")
     return math.ceil(rate), math.ceil(exact_ms)
 
 

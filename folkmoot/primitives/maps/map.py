@@ -1168,8 +1168,8 @@ class Map(Proxy, Watchable, Generic[V]):
 
     async def _try(
         self,
-        operation: Operation[*Args, int | None],
-        *args: *Args,
+        operation: Operation[Unpack[Args], int | None],
+        *args: Unpack[Args],
         **options: Unpack[WriteOptions],
     ) -> int | None:
         try:
@@ -1181,7 +1181,10 @@ class Map(Proxy, Watchable, Generic[V]):
         return revision
 
     async def _change(
-        self, operation: Operation[*Args, int], *args: *Args, **options: Unpack[WriteOptions]
+        self,
+        operation: Operation[Unpack[Args], int],
+        *args: Unpack[Args],
+        **options: Unpack[WriteOptions],
     ) -> int:
         try:
             revision = await self._write(operation, *args, **options)

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
 
+_WATCHED_BY = {"tree": "path", "multi_map": "key", "registry": "service"}
+"""The argument from which these types make a watch's prefix, by appending a separator."""
+
 
 class _Unfrozen(Changed[V]):
     """A mutable `Changed`, whose class is switched to `Changed` once its fields are set.
@@ -42,6 +45,11 @@ class MapSource(Generic[V]):
     def __init__(self, resource: ResourceHandle, where: Range, values: Values[V]) -> None:
         """Raise TooLarge if the range's prefix is too long to subscribe to."""
         if len(where.prefix) > PREFIX_LENGTH_MAX and where.filter()[0] == PREFIX:
+            if argument := _WATCHED_BY.get(resource.type_name):
+                raise TooLarge(
+                    f"a {argument} of {len(where.prefix) - 1} characters: {PREFIX_LENGTH_MAX - 1} "
+                    "can be watched, so watch a shorter one, or everything"
+                )
             raise TooLarge(
                 f"a prefix of {len(where.prefix)} characters: {PREFIX_LENGTH_MAX} can be watched, "
                 "so watch a shorter one, or a single key"

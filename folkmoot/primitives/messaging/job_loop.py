@@ -10,6 +10,7 @@ takes effect first.
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from anyio.lowlevel import checkpoint_if_cancelled
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import LimitExceeded, TaskLost
 from folkmoot.core.session.claim_states import Input
 from folkmoot.primitives.grants.acquire import Acquisition, Send
@@ -139,7 +141,11 @@ class JobLoop(Generic[V]):
             self.retry.succeeded()
         elif claim.is_held and self.client.leaving is None:
             if (problem := task._decoding_error) is not None:
-                self.client.warn(f"job {task.id} becomes a dead letter: {problem}")
+                loggers.client.error(
+                    "job %d becomes a dead letter: %s. Once every worker can decode it, run "
+                    "`folkmoot queue dead %s --retry`",
+                    *(task.id, problem, shlex.quote(self.queue._resource.name)),
+                )
                 await task._release(task._failure(None, True, problem))
             elif self.continues():
                 claim.apply(Input.RELEASE)

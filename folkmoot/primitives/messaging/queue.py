@@ -517,6 +517,8 @@ class Queue(QueueOperator[V], Generic[V]):
         """
         item = selection(item, self, "discard(None)", "deletes all dead letters")
         number = item.id if isinstance(item, QueueItem) else item
+        if type(number) is int:
+            integer(number, "item")
         if if_dead and number is not None:
             return await self._write(QueueMachine.discard_dead, number, **options)
         return await self._write(QueueMachine.discard, number, **options)

@@ -200,8 +200,8 @@ class Task(Grant, Generic[V]):
         """Schedule the job for a retry, or dead-letter it if no attempts remain.
 
         Args:
-            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
-                each attempt until it reaches one hour.
+            delay: Seconds until the retry. The default is the `retry_delay` that this worker
+                passed to `cluster.queue()`, doubled after each attempt until it reaches one hour.
             is_hopeless: Dead-letter the job immediately.
             reason: Text stored with a dead-lettered job, truncated to 200 bytes.
 

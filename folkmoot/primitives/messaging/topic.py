@@ -55,15 +55,20 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.runtime.backend import is_application_task, running_task
 from folkmoot.core.session.claim_states import GRANTED
-from folkmoot.core.types import Duration, integer, plain_scalar, seconds
+from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
-from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.base.settings import (
+    milliseconds,
+    read_settings,
+    requires_upgrade,
+    write_settings,
+)
 from folkmoot.primitives.grants.abandoned import Collector, warn_of_abandoned
 from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
-from folkmoot.primitives.messaging.topic_machine import LISTED_MAX, TopicMachine
+from folkmoot.primitives.messaging.topic_machine import AGE_MAX_MS, LISTED_MAX, TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.subscription import Gap, Subscription
@@ -199,7 +204,7 @@ class Topic(Proxy, Generic[V]):
 
         A setting that is None is omitted, so the machine uses its default.
         """
-        age_ms = None if age is None else round(seconds(age, "age") * 1000)
+        age_ms = None if age is None else milliseconds(age, "age", 1, AGE_MAX_MS)
         fields = {"count": count, "bytes": bytes, "age_ms": age_ms}
         config = {name: plain_scalar(value) for name, value in fields.items() if value is not None}
         for name, value in config.items():
@@ -682,7 +687,8 @@ class Consumer(Generic[V]):
         if self._since == 0 and before is None:
             (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
         elif type(self._since) is int and before is None:
-            _, revision = await self._resource.query(TopicMachine.read, self._since, 1)
+            since = integer(self._since, "since")
+            _, revision = await self._resource.query(TopicMachine.read, since, 1)
             # A `since` above the cluster's current revision cannot have come from this log. Start
             # at the current revision instead, so that the cursor does not skip new messages.
             if self._since > revision:

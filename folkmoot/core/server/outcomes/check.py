@@ -36,9 +36,16 @@ _CORRECT_IT = (
     "increase type_version and make the change only under context.version, or go back to the "
     "previous code"
 )
+_OTHER_CAUSES = (
+    "If the edit did not change the logic, there is another cause. If a query changes the state, "
+    "as reading a defaultdict does, make it read-only. If snapshot() is unordered, as a set is, "
+    "sort it. In both cases, then continue as below. If a new version of Python or of a "
+    "library computes other results, save a backup with the previous versions and code, and "
+    "restore that"
+)
 _ACCEPT_ALONE = (
-    "To let the new code recompute the past instead, which can undo acknowledged writes, stop the "
-    "server and delete {}"
+    "To accept the difference and let the new code recompute the past, which can undo acknowledged "
+    "writes, stop the server and delete {}"
 )
 _ACCEPT_IN_CLUSTER = (
     "A member of a cluster cannot accept the difference, because members replay different parts of "
@@ -49,8 +56,8 @@ _MAY_BE_HARMLESS = (
     f"The machine has changed. Unless this is harmless, such as a new field, {_CORRECT_IT}"
 )
 _SAME_CODE = (
-    "The machine's code seems unchanged, so it is not deterministic, its snapshot is incomplete, "
-    "or a library or setting that it uses has changed"
+    "The machine's code seems unchanged, so it is not deterministic, its snapshot is incomplete or "
+    "unordered, a query changes its state, or Python, a library or a setting that it uses has changed"
 )
 
 
@@ -240,7 +247,8 @@ class ReplayCheck:
         is_constant = all(parts == {CONSTANTS} for parts in self._changes.values())
         cause = f"A constant that {types} uses" if is_constant else f"The code of {types}"
         error = ReplayMismatch(
-            f"{text}. {cause} has changed. Nothing is lost: {_CORRECT_IT}. {self._to_accept}"
+            f"{text}. {cause} has changed. Nothing is lost: {_CORRECT_IT}. {_OTHER_CAUSES}. "
+            f"{self._to_accept}"
         )
         error.index = index
         return error

@@ -230,6 +230,8 @@ def test_an_undecodable_job_is_never_dropped_silently(form, releases, calls, kep
     left = in_virtual_time(test, "text")
     assert ["cannot be decoded" in reason for *_, reason in left] == [True] * kept
     assert (len(seen), "cannot be decoded" in caplog.text) == (calls, not releases)
+    errors = [one.getMessage() for one in caplog.records if one.levelname == "ERROR"]
+    assert [" --retry`" in one for one in errors] == [True] * kept
 
 
 @pytest.mark.parametrize("form", [work, folkmoot.Queue.run])
