@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, ParamSpec, TypeVar, Unpack, cast, over
 from folkmoot.api.cluster import Leases, Names, Resources
 from folkmoot.api.explanation import Explanation
 from folkmoot.core.client.stats import ClientStats
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import instead, record_caller_line
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import Duration, SessionLifetime
 from folkmoot.primitives.base.grant_proxy import HeldChange, HeldDescription
@@ -491,6 +491,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
+        record_caller_line()
         return self._run_method(
             lambda proxy: proxy.touch(
                 key, ttl, expires_at=expires_at, if_version=if_version, if_value=if_value, **options
@@ -3018,6 +3019,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Returns:
             Whether the pair exists. An absent pair is not added.
         """
+        record_caller_line()
         return self._run(
             lambda: self._async.touch(key, value, ttl, expires_at=expires_at, **options)
         )
@@ -3683,6 +3685,7 @@ class Schedule(Proxy[_schedule.Schedule]):
         Raises:
             UsageError: The schedule was created without a cron expression or interval.
         """
+        record_caller_line()
         self._run(
             lambda: self._async.run(
                 call_job(self._cluster, function, Firing, if_undecodable=True),
@@ -4030,6 +4033,7 @@ class Set(Watchable, Proxy[_set.Set]):
         Returns:
             Whether the element is present. An absent element is not added.
         """
+        record_caller_line()
         return self._run(lambda: self._async.touch(element, ttl, expires_at=expires_at, **options))
 
     def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:

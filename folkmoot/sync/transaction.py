@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import instead, record_caller_line
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.lease import async_argument
@@ -82,6 +82,8 @@ class Transaction:
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
             raise self._async._not_a_method(operation)  # noqa: SLF001
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001
+        if operation.__name__ == "touch":  # it may warn when the transaction commits
+            record_caller_line()
         async_options = {name: async_argument(value) for name, value in options.items()}
         if options.get("owned"):
             self._cluster.session().note_session_state()

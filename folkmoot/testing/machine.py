@@ -21,9 +21,9 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.client.caller_line import caller_line
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.unapplied import report_unapplied
+from folkmoot.core.diagnostics.usage_hints import caller_line
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.applying.answers import carry, carry_error

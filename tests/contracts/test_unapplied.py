@@ -196,8 +196,9 @@ def test_a_likely_mistake_is_reported_at_a_blocking_callers_line(mistake, monkey
         wait_until(lambda: any(one.name == "s" for one in cluster.resources()))
         mistake(cluster)
         wait_until(lambda: any(unapplied._logged.values()))
+    lines, first = inspect.getsourcelines(mistake)
     ((text,),) = unapplied._logged.values()
-    assert text.startswith(f"{__file__}:{mistake.__code__.co_firstlineno + 1}: ")
+    assert text.startswith(f"{__file__}:{first + len(lines) - 1}: ")
 
 
 def test_every_rule_has_a_case():

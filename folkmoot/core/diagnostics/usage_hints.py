@@ -22,7 +22,8 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
-from types import FrameType, FunctionType
+from contextvars import ContextVar
+from types import FunctionType
 from typing import Any, NoReturn, TypeVar
 
 from folkmoot.core.errors import UsageError
@@ -31,6 +32,7 @@ from folkmoot.core.lazy_attrs import Deferred
 T = TypeVar("T")
 
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
+_RECORDED_LINE = ContextVar("folkmoot_line", default="")
 
 _STATEMENTS = {
     "with": ("__enter__", "__exit__"),
@@ -189,19 +191,21 @@ def has_caller() -> bool:
 
     It has not if the event loop runs a call on behalf of a thread, or as a task of its own.
     """
-    return calling_frame(inspect.currentframe()) is not None
+    package = _outside_frame().f_globals.get("__name__", "").partition(".")[0]
+    return package not in ("anyio", "trio", "uvloop") and package not in sys.stdlib_module_names
 
 
-def calling_frame(innermost: FrameType | None) -> FrameType | None:
-    """Return a stack's frame that called into Folkmoot, or None if it is not the application's."""
-    frame = innermost
-    while frame is not None and not frame.f_code.co_filename.startswith(_PACKAGE):
-        frame = frame.f_back
-    while frame is not None and frame.f_code.co_filename.startswith(_PACKAGE):
-        frame = frame.f_back
-    package = frame.f_globals.get("__name__", "").partition(".")[0] if frame else ""
-    is_loop = package in ("anyio", "trio", "uvloop") or package in sys.stdlib_module_names
-    return None if is_loop else frame
+def caller_line() -> str:
+    """Return the application's "path:line: " to start a logged warning, or "" if it is unknown."""
+    if not has_caller():
+        return _RECORDED_LINE.get()
+    frame = _outside_frame()
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}: "
+
+
+def record_caller_line() -> None:
+    """Record the line of a blocking call for `caller_line`. The event loop gets its context."""
+    _RECORDED_LINE.set(caller_line() if has_caller() else "")
 
 
 def _outside_frame() -> Any:

@@ -31,7 +31,6 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 
 import anyio
 
-from folkmoot.core.client.caller_line import caller_line
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.first_call import (
     checks_sizes,
@@ -39,7 +38,7 @@ from folkmoot.core.client.first_call import (
 )
 from folkmoot.core.client.resource import Operation
 from folkmoot.core.diagnostics.unapplied import report_unapplied
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import caller_line, instead
 from folkmoot.core.errors import (
     BadCommand,
     ConditionFailed,

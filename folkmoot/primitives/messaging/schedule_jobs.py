@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from folkmoot.core.client.caller_line import caller_line
 from folkmoot.core.diagnostics.unapplied import report_unapplied
+from folkmoot.core.diagnostics.usage_hints import caller_line
 
 if TYPE_CHECKING:
     from folkmoot.core.client.resource import ResourceHandle

@@ -99,7 +99,8 @@ class _Renaming:
             return self._parts(schemas, [*data], owner)
         if kind in _RECORDS:
             return self._record(_fields_of(schema), data, owner)
-        return self._parts(dict.fromkeys(data, schema.get("values_schema", {})), {**data}, owner)
+        values: Schema = schema.get("values_schema", {})
+        return self._parts(dict.fromkeys(data, values), {**data}, owner)
 
     def _parts(self, schemas: dict[Any, Schema], copy: Any, owner: Schema) -> _Renamed:
         unknown = 0
@@ -149,7 +150,7 @@ def _paths_of(field: Schema, fields: dict[str, Schema]) -> list[list[Any]]:
     """Return a field's aliases as paths of keys and indexes, except for the names of `fields`."""
     if not (alias := field.get("validation_alias")):
         return []
-    path = [alias] if isinstance(alias, str) else alias
+    path: list[Any] = [alias] if isinstance(alias, str) else alias
     paths = path if isinstance(path[0], list) else [path]
     return [one for one in paths if len(one) > 1 or one[0] not in fields]
 

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from types import FrameType
 from typing import Any
 from weakref import ref
 
@@ -88,10 +87,6 @@ class _GreenCaller(Caller):
     def is_alive(self) -> bool:
         greenlet = self._greenlet()
         return greenlet is not None and not greenlet.dead
-
-    @property
-    def frame(self) -> FrameType | None:
-        return getattr(self._greenlet(), "gr_frame", None)
 
     @property
     def is_main(self) -> bool:

@@ -8,7 +8,6 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import partial
-from types import FrameType
 from typing import Any, Protocol
 from weakref import ref
 
@@ -83,11 +82,6 @@ class Caller:
         if self.is_main:  # `threading.enumerate()` lists the main thread even after it has ended
             return threading.main_thread().is_alive()
         return self.thread() in threading.enumerate()
-
-    @property
-    def frame(self) -> FrameType | None:
-        """The innermost frame of the caller, while it waits for the event loop."""
-        return sys._current_frames().get(self.thread.ident or 0)  # noqa: SLF001 - documented
 
     @property
     def is_main(self) -> bool:

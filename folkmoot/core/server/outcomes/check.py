@@ -57,7 +57,8 @@ _MAY_BE_HARMLESS = (
 )
 _SAME_CODE = (
     "The machine's code seems unchanged, so it is not deterministic, its snapshot is incomplete or "
-    "unordered, a query changes its state, or Python, a library or a setting that it uses has changed"
+    "unordered, a query changes its state, or Python, a library or a setting that it uses has "
+    "changed"
 )
 
 

@@ -213,8 +213,11 @@ async def test_a_refused_start_changes_nothing(site, case, kill):
     site.install(**first | change)
     with pytest.raises(ReplayMismatch, match=message):
         site.warnings()
-    with pytest.raises(ReplayMismatch, match=message):
+    with pytest.raises(ReplayMismatch, match=message) as caught:
         await site.read()
+    assert caught.match(
+        "context.version.* query .* read-only.* unordered.* sort .* Python.* backup"
+    )
     assert stored() == before
     site.install(**first)
     assert await site.read() == (PAID, [])
