@@ -46,7 +46,11 @@ def call_job(
         if not is_undecodable(grant._async) or if_undecodable:
             finished_answer(function, function(grant))
 
-    return call_under(cluster, lambda grant: call_hook.current.job_context().run(job, grant), kind)
+    adapter = call_under(
+        cluster, lambda grant: call_hook.current.job_context().run(job, grant), kind
+    )
+    vars(adapter)["_folkmoot_adapts"] = function  # for `ScheduledJob`
+    return adapter
 
 
 @instead({"async with": "with queue.worker(function):", "await": "worker.start()"})

@@ -108,5 +108,4 @@ def call_under(
         finally:
             await held.before_release(call.caller, has_returned=has_returned)
 
-    vars(run_guarded)["_folkmoot_adapts"] = function
     return run_guarded
