@@ -20,6 +20,7 @@ from folkmoot.primitives.values.typed_fields import ABSENT
 Schema = dict[str, Any]
 
 _RECORDS = ("model-fields", "dataclass-args", "typed-dict")
+_UNIONS = ("union", "tagged-union")
 _WRAPPED = ("schema", "json_schema", "lax_schema")
 """The keys under which a schema, such as a default or a validator, has the schema that it wraps."""
 
@@ -37,7 +38,11 @@ class Aliases:
             for field in _fields_of(one).values()
             for path in _paths_of(field, _fields_of(one))
         }
-        self._validators: dict[int, Any] = {}
+        self._unions = [
+            _Union(one, [*self.definitions.values()])
+            for one in _dicts_in(schema)
+            if one.get("type") in _UNIONS
+        ]
 
     def rename(self, data: Any) -> None:
         """Give each absent field the value that is stored under its alias.
@@ -53,13 +58,28 @@ class Aliases:
                 data.clear()
                 data.update(renamed)
 
-    def accepts(self, member: Schema, data: object) -> bool:
-        """Return whether `data` is valid for one member of a union."""
-        if id(member) not in self._validators:
-            definitions = [*self.definitions.values()]
-            whole = {"type": "definitions", "schema": member, "definitions": definitions}
-            self._validators[id(member)] = sys.modules["pydantic_core"].SchemaValidator(whole)
-        validate = self._validators[id(member)].validate_json
+    def union(self, schema: Schema) -> _Union:
+        """Return the union that a part of the schema describes."""
+        return next(one for one in self._unions if one.schema is schema)
+
+
+class _Union:
+    """The members of a union, each with a validator that is built on first use."""
+
+    def __init__(self, schema: Schema, definitions: list[Schema]) -> None:
+        self.schema, self._definitions = schema, definitions
+        choices = schema.get("choices", ())
+        listed = choices.values() if isinstance(choices, dict) else choices
+        self.members = [one[0] if isinstance(one, tuple) else one for one in listed]  # no labels
+        self._validators: dict[int, Any] = {}
+
+    def accepts(self, position: int, data: object) -> bool:
+        """Return whether `data` is valid for the member at `position`."""
+        if position not in self._validators:
+            member = self.members[position]
+            whole = {"type": "definitions", "schema": member, "definitions": self._definitions}
+            self._validators[position] = sys.modules["pydantic_core"].SchemaValidator(whole)
+        validate = self._validators[position].validate_json
         try:
             validate(json.dumps(data), by_alias=False, by_name=True)
         except Exception:  # noqa: BLE001 - a user's validator has got another member's data
@@ -78,7 +98,7 @@ class _Renaming:
 
     def __init__(self, aliases: Aliases) -> None:
         self._aliases = aliases
-        self._chosen: dict[tuple[int, int], _Renamed] = {}
+        self._chosen: dict[tuple[_Union, str], _Renamed] = {}
         """The results for unions. Without them, a recursive union would take exponential time."""
 
     def apply(self, schema: Schema, data: Any, owner: Schema) -> _Renamed:
@@ -88,9 +108,10 @@ class _Renaming:
             return _Renamed(data)
         if kind == "definition-ref":
             return self.apply(self._aliases.definitions[schema["schema_ref"]], data, owner)
-        if "choices" in schema:
-            if (key := (id(schema), id(data))) not in self._chosen:
-                self._chosen[key] = self._union(schema["choices"], data, owner)
+        if kind in _UNIONS:
+            union = self._aliases.union(schema)
+            if (key := (union, repr(data))) not in self._chosen:
+                self._chosen[key] = self._union(union, data, owner)
             return self._chosen[key]
         if inner := next((schema[key] for key in _WRAPPED if key in schema), None):
             return self.apply(inner, data, owner)
@@ -121,12 +142,10 @@ class _Renaming:
         _, unknown = self._parts({key: fields[key] for key in copy if key in fields}, copy, owner)
         return _Renamed(copy, unknown + len(unread))
 
-    def _union(self, choices: Any, data: Any, owner: Schema) -> _Renamed:
+    def _union(self, union: _Union, data: Any, owner: Schema) -> _Renamed:
         """Rename for the valid member that reads the most keys. Names win over aliases in a tie."""
-        listed = choices.values() if isinstance(choices, dict) else choices
-        members = [one[0] if isinstance(one, tuple) else one for one in listed]  # without labels
-        results = [(member, self.apply(member, data, owner)) for member in members]
-        valid = [result for member, result in results if self._aliases.accepts(member, result.data)]
+        results = [self.apply(member, data, owner) for member in union.members]
+        valid = [one for at, one in enumerate(results) if union.accepts(at, one.data)]
         return min(valid, key=lambda one: (one.unknown, one.data != data), default=_Renamed(data))
 
 
