@@ -73,7 +73,7 @@ class Placeholders:
         self._changes.touch_record(resource)
         context.enter(resource)
         resource.is_placeholder = False
-        if self._may_create(context.identity, resource):
+        if self._may_create(context.identity, resource) and self._has_room(context.identity):
             self._quotas.remove(resource)
             resource.creator = context.creator
             self._quotas.add(resource)
@@ -85,6 +85,11 @@ class Placeholders:
 
     def _may_create(self, identity: str, resource: Resource) -> bool:
         return self._sessions.policy.allows(identity, "create", resource.name)
+
+    def _has_room(self, identity: str) -> bool:
+        """Whether an identity's quota allows another resource. If not, the watcher keeps paying."""
+        limit = self._sessions.policy.quota_of(identity).get("resources")
+        return limit is None or self._quotas.used(identity, "resources") < limit
 
 
 def _only_watches(resource: Resource, command: str) -> bool:

@@ -162,6 +162,14 @@ def test_only_a_client_that_may_create_sets_the_settings():
     assert [world.mux.directory.quotas.used(who, "resources") for who in (ANN, DASHBOARD)] == [1, 0]
 
 
+def test_a_writer_at_its_resource_quota_sets_the_settings_but_is_not_charged():
+    world = Teams()
+    world.quota(resources=0)
+    world.watch()
+    assert world.owner.do(SEATS, "add", 1)[1][0] == 6
+    assert [world.mux.directory.quotas.used(who, "resources") for who in (ANN, DASHBOARD)] == [0, 1]
+
+
 def test_a_watch_still_decides_below_level_8():
     world = Teams(level=7)
     world.watch()
