@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.cluster import connections, operations
-from benchmarks.harness import publish, report
+from benchmarks.harness import publish, report, secure
 from benchmarks.harness.processes import host_settings
 from benchmarks.harness.report import Results
 from benchmarks.harness.systems import (
@@ -135,6 +135,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--repeats", type=int, default=3, help="number of rounds")
     add("--no-operations", action="store_true", help=f"skip {', '.join(TRIALS)}")
     add("--data", type=Path, help="directory for the servers' data; use a real disk")
+    add("--tls", action="store_true", help="use mutual TLS; only for Folkmoot and etcd")
     add("--publish", action="store_true", help="measure the rows in the docs and rewrite them")
     arguments = parser.parse_args()
     if not 0 < arguments.seconds < math.inf or arguments.repeats < 1:
@@ -146,7 +147,9 @@ def parse_arguments() -> argparse.Namespace:
             parser.error("--publish selects its own rows and systems; remove the other selection")
         if reason := publish.missing():
             parser.error(f"cannot publish: {reason}")
-        arguments.only, arguments.systems = publish.ROWS, publish.SYSTEMS
+        arguments.only, arguments.systems, arguments.tls = publish.ROWS, publish.SYSTEMS, True
+    if arguments.tls and not {*(arguments.systems or ())} <= {*publish.SYSTEMS}:
+        parser.error("--tls supports only --systems folkmoot etcd")
     skipped = TRIALS if arguments.no_operations else ()
     arguments.only = [name for name in arguments.only or titles if name not in skipped]
     return arguments
@@ -159,15 +162,17 @@ def main() -> int:
     with ExitStack() as stack:
         directory = tempfile.TemporaryDirectory(prefix="folkmoot-bench-", dir=arguments.data)
         base = Path(stack.enter_context(directory))
+        kinds = stack.enter_context(secure.systems(base)) if arguments.tls else SYSTEMS
         systems = []
-        for name in dict.fromkeys(arguments.systems or SYSTEMS):
-            if reason := SYSTEMS[name].missing():
+        for name in dict.fromkeys(arguments.systems or kinds):
+            if reason := kinds[name].missing():
                 print(f"skipping {name}: {reason}", file=sys.stderr)
             else:
-                systems.append(SYSTEMS[name](base / name))
+                systems.append(kinds[name](base / name))
                 stack.callback(systems[-1].processes.kill_all)
         settings = host_settings() | {
             "seconds": arguments.seconds,
+            "tls": arguments.tls,
             "repeats": arguments.repeats,
             "versions": {system.name: system.version for system in systems},
             "settings": {system.name: system.settings for system in systems},

@@ -8,8 +8,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import time
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from benchmarks.harness import workloads
@@ -75,12 +78,25 @@ class FolkmootAdapter:
         await self.cluster.__aexit__(None, None, None)
 
 
+def grpc_credentials() -> Any:
+    """Return the certificate that FOLKMOOT_TLS_DIRECTORY names, or None without that variable."""
+    import grpc
+
+    if not (directory := os.environ.get("FOLKMOOT_TLS_DIRECTORY")):
+        return None
+    files = (Path(directory, name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt"))
+    return grpc.ssl_channel_credentials(*files)
+
+
 class EtcdAdapter:
     """etcd through aetcd; its lock service directly, under one lease per contender."""
 
     async def connect(self, address: str) -> Adapter:
         import aetcd
+        import grpc
 
+        if credentials := grpc_credentials():  # aetcd has no option for TLS
+            aetcd.rpc.insecure_channel = partial(grpc.aio.secure_channel, credentials=credentials)
         host, _, port = address.partition(":")
         options = {"grpc.max_receive_message_length": -1}  # a replay comes in large messages
         self.client = aetcd.Client(host=host, port=int(port), options=options)

@@ -107,6 +107,7 @@ class Client:
                 connections[number].close()
         for number, address in effects.connect:
             connections[number] = Connection(herd, self, number, address)
+            herd.purposes[self._purpose_of(number)] += 1
         for notice in effects.notices:
             if isinstance(notice, StateChange):
                 self._record(notice)
@@ -115,6 +116,12 @@ class Client:
             herd.call_at(at, lambda: self._on_timer(at))
         for operation in effects.answers:
             operation.finished()
+
+    def _purpose_of(self, number: int) -> str:
+        peer = self.core.connector.trials.get(number)
+        if peer is not None and (peer.is_standby or peer.expected_leader):
+            return "standby" if peer.is_standby else "leader"
+        return "first" if number == 1 else "search" if self.core.session.id else "retry"
 
     def _on_timer(self, at: float) -> None:
         if at == self._timer_at:
@@ -144,6 +151,7 @@ class Connection:
         herd.poll.register(self._socket, select.EPOLLIN | select.EPOLLOUT)
         herd.sockets[self._socket.fileno()] = self
         herd.attempts += 1
+        herd.call_at(time.monotonic() + client.core.config.connect_timeout_s, self._time_out)
 
     def send(self, data: bytes) -> None:
         self._write(data if self._tls is None else self._tls.encrypt(data))
@@ -164,6 +172,13 @@ class Connection:
                 self._begin(now)
         self._client.turn(now)
 
+    def _time_out(self) -> None:
+        is_open = self._is_connected and (self._tls is None or self._tls.proof is not None)
+        if not is_open and self._number in self._client.connections:
+            self.close()
+            self._client.core.disconnected(self._number, "timed out", now := time.monotonic())
+            self._client.turn(now)
+
     def _begin(self, now: float) -> None:
         self._is_connected = True
         if self._herd.credentials is None:
@@ -171,6 +186,7 @@ class Connection:
         else:
             self._tls = Tls(self._herd.credentials, accepts=False)
             self._write(self._tls.shake(b""))
+            self._client.core.handshaking(self._number, now)
 
     def _write(self, data: bytes) -> None:
         if self._unsent or not data:
@@ -216,6 +232,8 @@ class Herd:
         """Lost sessions, by cause."""
         self.attempts = 0
         """Connection attempts."""
+        self.purposes = Counter[str]()
+        """All connection attempts, by purpose. A "retry" precedes the session; a "search" follows."""
         self.silence_s = 0.0
         """The greatest age that a session's last acknowledged keep-alive has reached."""
         self.credentials = Credentials(config.tls.directory) if config.tls.directory else None

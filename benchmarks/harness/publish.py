@@ -176,7 +176,7 @@ def write(results: Results) -> None:
     ]:
         sys.exit(
             "Not published, because rows failed or are missing. Run `python -m benchmarks "
-            f"--systems folkmoot etcd --only {' '.join(incomplete)}`, "
+            f"--tls --only {' '.join(incomplete)}`, "
             "then `python -m benchmarks.harness.publish FIRST.json SECOND.json`."
         )
     _write_docs(results, Results.load(PUBLISHED_EVERYDAY))

@@ -169,12 +169,13 @@ def conditions(results: Results) -> str:
     versions = ", ".join(f"{NAMES[name]} {number}" for name, number in settings["versions"].items())
     delay = settings.get("sync_delay_ms")
     emulation = f"\nEmulated disk: each system's syncs are delayed by {delay} ms." if delay else ""
+    tls = " All connections use mutual TLS." if settings.get("tls") else ""
     return (
         f"Measured on {settings['date']}: {versions}, Python {settings['python']} "
         f"{'with' if settings['uvloop'] else 'without'} uvloop.\n"
         f"Host: {settings['cores']} cores ({settings['processor']}), "
         f"{settings['busy_percent']}% busy before the run. "
-        f"Rounds: {settings['repeats']} of {settings['seconds']:g} s.{emulation}"
+        f"Rounds: {settings['repeats']} of {settings['seconds']:g} s.{tls}{emulation}"
     )
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import itertools
+import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from unittest import mock
 
 import folkmoot.sync
-from benchmarks.harness.client import _field, _first_bytes, _varint
+from benchmarks.harness.client import _field, _first_bytes, _varint, grpc_credentials
 from benchmarks.harness.processes import HOST
 from benchmarks.harness.systems import NODES, Etcd, Folkmoot, System, wait_for
 from folkmoot.settings import certificates
@@ -34,6 +36,36 @@ class _Etcd(Etcd):
             command += [f"{prefix}trusted-ca-file={own}/ca.crt", f"{prefix}client-cert-auth"]
         return command
 
+    def leader(self) -> int:
+        import grpc
+        from aetcd import rpc
+
+        def ask() -> int | None:
+            for number in self.processes.children:
+                with grpc.secure_channel(
+                    self.server_address(number), grpc_credentials()
+                ) as channel:
+                    status = rpc.MaintenanceStub(channel).Status(rpc.StatusRequest(), timeout=5)
+                if status.leader == status.header.member_id:
+                    return number
+            return None
+
+        return int(wait_for(ask, "the leader of etcd"))
+
+
+@contextmanager
+def systems(directory: Path) -> Iterator[dict[str, type[System]]]:
+    """Issue certificates, and yield the systems that use them from folders in `directory`.
+
+    The clients of both systems find their certificate through FOLKMOOT_TLS_DIRECTORY.
+    """
+    certificates.make_authority(directory, "default")
+    for number in range(NODES):
+        certificates.issue(directory, "node", str(number + 1), hosts=[HOST])
+    identity, _ = certificates.issue(directory, "client", "benchmark")
+    with mock.patch.dict(os.environ, FOLKMOOT_TLS_DIRECTORY=str(identity)):
+        yield {"folkmoot": _Folkmoot, "etcd": _Etcd}
+
 
 def example(cluster: folkmoot.sync.Cluster) -> Call:
     """Return the README's invoice example, with a new invoice in each call."""
@@ -47,24 +79,12 @@ def example(cluster: folkmoot.sync.Cluster) -> Call:
     return pay
 
 
-def _etcd_example(stack: ExitStack, system: System, identity: Path) -> Call:
+def _etcd_example(stack: ExitStack, system: System) -> Call:
     """Do the same in three requests to etcd's leader, under one lease for all locks."""
     import grpc
     from aetcd import rpc
 
-    files = ((identity / name).read_bytes() for name in ("ca.crt", "tls.key", "tls.crt"))
-    credentials = grpc.ssl_channel_credentials(*files)
-
-    def leader() -> str | None:
-        for address in map(system.server_address, range(NODES)):
-            with grpc.secure_channel(address, credentials) as channel:
-                status = rpc.MaintenanceStub(channel).Status(rpc.StatusRequest(), timeout=5)
-            if status.leader == status.header.member_id:
-                return address
-        return None
-
-    address = wait_for(leader, "the leader of etcd")
-    channel = stack.enter_context(grpc.secure_channel(address, credentials))
+    channel = stack.enter_context(grpc.secure_channel(system.address(), grpc_credentials()))
     lease = rpc.LeaseStub(channel).LeaseGrant(rpc.LeaseGrantRequest(TTL=3600)).ID
     lock, unlock = (channel.unary_unary(f"/v3lockpb.Lock/{name}") for name in ("Lock", "Unlock"))
     transact, numbers = rpc.KVStub(channel).Txn, itertools.count()
@@ -85,15 +105,13 @@ def _etcd_example(stack: ExitStack, system: System, identity: Path) -> Call:
 @contextmanager
 def examples(directory: Path) -> Iterator[tuple[Call, Call]]:
     """Run both clusters, and yield the example for Folkmoot and for etcd."""
-    certificates.make_authority(directory, "default")
-    for number in range(NODES):
-        certificates.issue(directory, "node", str(number + 1), hosts=[HOST])
-    identity, _ = certificates.issue(directory, "client", "benchmark")
     with ExitStack() as stack:
-        ours, theirs = _Folkmoot(directory / "folkmoot"), _Etcd(directory / "etcd")
-        for system in ours, theirs:
-            stack.callback(system.processes.kill_all)
-            system.start()
-        cluster = stack.enter_context(folkmoot.sync.open(ours.address(), tls=identity))
-        cluster.wait_ready(60)
-        yield example(cluster), _etcd_example(stack, theirs, identity)
+        with systems(directory):  # other benchmarks of this process must not see the variable
+            ours, theirs = _Folkmoot(directory / "folkmoot"), _Etcd(directory / "etcd")
+            for system in ours, theirs:
+                stack.callback(system.processes.kill_all)
+                system.start()
+            cluster = stack.enter_context(folkmoot.sync.open(ours.address()))
+            cluster.wait_ready(60)
+            calls = example(cluster), _etcd_example(stack, theirs)
+        yield calls

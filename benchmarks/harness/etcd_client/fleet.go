@@ -18,8 +18,6 @@ import (
 	"go.uber.org/zap"
 )
 
-const joinInterval = time.Millisecond
-
 func integer(text string) int {
 	value, err := strconv.Atoi(text)
 	check(err)
@@ -43,15 +41,15 @@ func acquire(client *etcd.Client, timeout int, name string) *concurrency.Session
 }
 
 // holdLocks runs idle workers, each with its own client, session and lock.
-func holdLocks(addresses string, count, timeout, first int) {
+func holdLocks(addresses string, count, timeout, first, rate int) {
 	// A collection would burden all clients at once, unlike separate workers.
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(4 << 30)
-	config := etcd.Config{Endpoints: strings.Split(addresses, ","), Logger: zap.NewNop()}
+	config := etcd.Config{Endpoints: strings.Split(addresses, ","), TLS: identity, Logger: zap.NewNop()}
 	var lost atomic.Int64
 	var joined sync.WaitGroup
 	joining := make(chan struct{}, 64)
-	ticker := time.NewTicker(joinInterval)
+	ticker := time.NewTicker(time.Second / time.Duration(rate))
 	for number := range count {
 		<-ticker.C
 		joining <- struct{}{}

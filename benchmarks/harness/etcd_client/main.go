@@ -30,9 +30,10 @@ type worker struct {
 }
 
 var value = strings.Repeat("v", 100)
+var identity = tlsConfig(os.Getenv("FOLKMOOT_TLS_DIRECTORY"))
 
 func connect(address, operation string, number int) worker {
-	client, err := etcd.NewFromURL(address)
+	client, err := etcd.New(etcd.Config{Endpoints: []string{address}, TLS: identity})
 	check(err)
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(5))
 	check(err)
@@ -84,8 +85,8 @@ func run(workers []worker, operation string, duration time.Duration) (all []floa
 }
 
 func main() {
-	if len(os.Args) == 6 && os.Args[2] == "hold" {
-		holdLocks(os.Args[1], integer(os.Args[3]), integer(os.Args[4]), integer(os.Args[5]))
+	if len(os.Args) == 7 && os.Args[2] == "hold" {
+		holdLocks(os.Args[1], integer(os.Args[3]), integer(os.Args[4]), integer(os.Args[5]), integer(os.Args[6]))
 		return
 	}
 	if len(os.Args) == 6 && os.Args[2] == "network" {

@@ -21,16 +21,24 @@ import (
 
 const leaseSeconds = 5
 
-func connectTLS(endpoints, directory string) *etcd.Client {
+// tlsConfig loads a client certificate. It returns nil, for plaintext, if directory is empty.
+func tlsConfig(directory string) *tls.Config {
+	if directory == "" {
+		return nil
+	}
 	certificate, err := tls.LoadX509KeyPair(directory+"/tls.crt", directory+"/tls.key")
 	check(err)
 	authority, err := os.ReadFile(directory + "/ca.crt")
 	check(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority)
+	return &tls.Config{Certificates: []tls.Certificate{certificate}, RootCAs: roots}
+}
+
+func connectTLS(endpoints, directory string) *etcd.Client {
 	client, err := etcd.New(etcd.Config{
 		Endpoints: strings.Split(endpoints, ","),
-		TLS:       &tls.Config{Certificates: []tls.Certificate{certificate}, RootCAs: roots},
+		TLS:       tlsConfig(directory),
 		Logger:    zap.NewNop(),
 		// By default, the client never probes a connection. gRPC allows no shorter interval.
 		DialKeepAliveTime:    10 * time.Second,
