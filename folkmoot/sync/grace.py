@@ -56,8 +56,8 @@ _LATE_THREADS = (
     "warning, join them in the main thread"
 )
 _LATE_CALLS = (
-    "the exit has waited %g s for executor calls in %s, and now stops the workers. Python still "
-    "waits for those calls: if they need a worker, wait for them in the main thread"
+    "the exit has waited %g s for executor calls in %s, so workers and executors take no new work. "
+    "Python still waits for those calls: stop them, or wait for them, before the main thread ends"
 )
 _EXITING: set[Process] = set()
 """The processes that have started an `_Exit`. A forked child inherits its ancestors' entries."""
