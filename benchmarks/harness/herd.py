@@ -233,7 +233,7 @@ class Herd:
         self.attempts = 0
         """Connection attempts."""
         self.purposes = Counter[str]()
-        """All connection attempts, by purpose. A "retry" precedes the session; a "search" follows."""
+        """All connection attempts, by purpose. A client with no session yet makes a "retry"."""
         self.silence_s = 0.0
         """The greatest age that a session's last acknowledged keep-alive has reached."""
         self.credentials = Credentials(config.tls.directory) if config.tls.directory else None

@@ -23,6 +23,7 @@ from tests.releases.old_processes import (
     wait_caught_up,
 )
 from tests.releases.released import RELEASES
+from tests.support.polling import until
 
 __all__ = ["anyio_backend", "old_environment"]  # fixtures
 
@@ -164,3 +165,34 @@ async def test_newer_map_calls_work_or_advise_an_upgrade(old_environment):
                     await call()
             assert await m.size() == 11
             assert (await m.entry("k")).ttl
+
+
+@pytest.mark.parametrize("release", ["1439c1e0"], indirect=True)
+@pytest.mark.parametrize("can_detach", [False, True], ids=["old servers", "new servers"])
+async def test_a_tls_client_follows_the_leader_over_its_standby(
+    old_environment, can_detach, monkeypatch
+):
+    monkeypatch.setattr("folkmoot.core.session.addresses._SMALL_HERD", 0)
+    monkeypatch.setattr("folkmoot.core.session.addresses._WAIT_MAX_S", 0.1)
+    with local_cluster(nodes=3, port=0, tls=True) as servers:
+        with mock.patch.dict(os.environ, {} if can_detach else old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url) as cluster, cluster.lock("l").hold() as held:
+            connector = cluster.client.core.connector
+
+            async def is_settled():
+                await cluster.counter("c").add(fence=held)
+                return (
+                    connector.standby.node_id and connector.current.leader_id == connector.node_id
+                )
+
+            await until(is_settled, 30)
+            for _ in range(2):
+                former, standby = connector.current, connector.standby.peer
+                await transfer(servers, standby.node_id)
+                await until(is_settled, 30)
+                assert connector.current is standby
+                assert (connector.standby.peer is former) == can_detach
+            servers.server(connector.node_id).kill()
+            await cluster.counter("c").add(fence=held)

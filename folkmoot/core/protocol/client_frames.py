@@ -103,6 +103,7 @@ class FrameType(enum.IntEnum):
     REFUSED_COMMANDS = 19
     MEMBERS = 20
     CANCEL = 21
+    DETACH = 22
 
 
 # Looking up an enum member is slow in Python 3.11, so the hot path uses these.
@@ -136,6 +137,7 @@ BODIES: dict[int, tuple[tuple[type, ...], ...]] = {
     FrameType.LEADER: ((int,), (str,)),
     FrameType.MEMBERS: ((list,),),
     FrameType.CANCEL: ((int,), (list,)),
+    FrameType.DETACH: ((int,),),
     FrameType.ADMIN: ((int,), (str,), (list,)),
     FrameType.REFUSED_COMMANDS: ((int,), (str,), (str,)),
     FrameType.ADMIN_RESULT: ((int,), (str, _NONE), (str, bytes, list, dict, int, bool, _NONE)),
@@ -176,6 +178,8 @@ ADMIN            request ID, operation, arguments
 ADMIN_RESULT     request ID, error code or nil, result or error message
 REFUSED_COMMANDS first sequence, error code, message. That command and all later ones already sent
                  on this connection are discarded. The client continues from that sequence.
+DETACH           ID of the session that leaves this connection. Allowed only if WELCOME has
+                 "detach". The response is another WELCOME.
 CANCEL           session ID, sequences of cancelled calls. Allowed only if WELCOME has "cancel".
 
 COMMANDS is not listed. Its body is COMMANDS_HEADER (core/protocol/batch.py) followed by a msgpack
@@ -189,6 +193,7 @@ _SMALL = frozenset(
     {
         *(FrameType.HELLO, FrameType.OPEN_SESSION, FrameType.RESUME_SESSION),
         *(FrameType.CLOSE_SESSION, FrameType.KEEP_ALIVE, FrameType.ADMIN, FrameType.CANCEL),
+        FrameType.DETACH,
     }
 )
 

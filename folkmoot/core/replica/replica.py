@@ -288,6 +288,7 @@ class Replica:
             answers,
             meter,
             self._why_closed,
+            self.client_handshake.welcome,
         )
         handlers: dict[int, Handler] = {
             FrameType.COMMANDS: self.gate.take,
@@ -298,6 +299,7 @@ class Replica:
             FrameType.OPEN_SESSION: sessions.open_session,
             FrameType.RESUME_SESSION: sessions.resume_session,
             FrameType.CLOSE_SESSION: sessions.close_session,
+            FrameType.DETACH: sessions.detach,
             FrameType.ADMIN: self._create_admin(read_gate, meter).take,
         }
         instant = InstantReads(local, answers, access, self.timer, self.counts, self.timings)

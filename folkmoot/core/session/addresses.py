@@ -318,8 +318,16 @@ class Addresses:
             wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._herd_size / _MOVES_PER_S))
             if self._herd_size > _SMALL_HERD:
                 wait_s += min(self._config.session_timeout_s, _WAIT_MAX_S)
-            self._leader_at = now + (wait_s if self._leader else 0.0)
+            self._leader_at = now + (wait_s if self._leader or self._is_tls_fleet else 0.0)
             self._leader = leader_id
+
+    def delay_move(self, until: float) -> None:
+        """Schedule any pending move to the leader for `until`."""
+        self._leader_at = until
+
+    def expects_move(self, current: Peer) -> bool:
+        """Whether the session will move to a leader at which no attempt has failed."""
+        return self.leader_at(current) < NEVER and current.leader_id not in self._avoided
 
     def leader_at(self, current: Peer) -> float:
         """Return when to move to the leader that the current server names, or NEVER."""
@@ -355,7 +363,11 @@ class Addresses:
         current server supports standby connections.
         """
         is_possible = current.limits.get("standby") and current.limits.get("members")
-        return bool(is_possible and self._config.tls.directory and self._herd_size > _SMALL_HERD)
+        return bool(is_possible) and self._is_tls_fleet
+
+    @property
+    def _is_tls_fleet(self) -> bool:
+        return bool(self._config.tls.directory) and self._herd_size > _SMALL_HERD
 
     def standby_delay_s(self) -> float:
         """Return a random delay before opening a standby connection.

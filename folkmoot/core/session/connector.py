@@ -47,6 +47,7 @@ from folkmoot.core.protocol.client_frames import (
     QUESTION,
     QUESTION_BODY,
     FrameType,
+    encode,
     hello_frame,
     other_identity,
 )
@@ -78,6 +79,10 @@ class Carried(Protocol):
 
     def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
+
+    @property
+    def bound_id(self) -> int:
+        """The ID of the session that the current connection carries, or 0."""
 
     @property
     def is_live(self) -> bool:
@@ -217,6 +222,15 @@ class Connector:
         assert self.current is not None, "MEMBERS without a connection"
         self.addresses.update_members(self.current, *fields)
 
+    def update_fleet_size(self, sessions: int, now: float) -> None:
+        """Record the number of sessions. If it has grown, spread the pending handshake further."""
+        assert self.current is not None, "a fleet size without a connection"
+        self.addresses.sessions = sessions
+        if sessions > self.standby.planned_for:
+            self.standby.plan(self.current, now)
+            if self.standby.due_at < NEVER:
+                self.addresses.delay_move(self.standby.due_at)
+
     def on_trial_frame(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
         """Handle a frame on a trial connection. Raises RemoteProtocolError for a wrong server."""
         trial = self.trials[number]
@@ -238,7 +252,7 @@ class Connector:
             elif trial.is_check:
                 self._cancel_trials("it belongs to this cluster")
             elif trial.is_standby:
-                self.standby.peer = self.trials.pop(number)
+                self.standby.keep(self.trials.pop(number))
                 self._drop_useless_standby(now)
             elif not self.is_welcomed or self._has_switched_cluster(seen_id):
                 self._move(trial, now)
@@ -256,6 +270,9 @@ class Connector:
             self.refused(peer, from_wire(*fields), now)
         elif frame_type == FrameType.LEADER:
             self.addresses.update_leader(peer, now, *fields)
+        elif frame_type == FrameType.WELCOME:
+            self.addresses.welcomed(peer, now, *fields)
+            self._drop_useless_standby(now)
 
     # Reports from the session
 
@@ -266,7 +283,7 @@ class Connector:
         """
         if self.doubt.is_test_sent:
             if self.doubt.is_unresponsive:
-                self._cancel_trials("not needed any more")
+                self._end_search(now)
             self.doubt.answered_late(now)
         self.doubt.record_progress(now, is_pending=is_pending)
 
@@ -274,7 +291,7 @@ class Connector:
         """Record that the session was opened or resumed on the current connection."""
         assert self.current is not None, "a session without a connection"
         if self.current.ready_at is None:
-            self._cancel_trials("not needed any more")
+            self._end_search(now)
         self.addresses.ready(self.current, now)
         self.refusal.reset()
         self.renewal.in_use = self.current.credential
@@ -364,6 +381,18 @@ class Connector:
         elif peer is not None and peer.credential != self.renewal.in_use:
             self.drop(peer.number, "its credential was renewed", now)
 
+    def _lacks_standby(self, current: Peer) -> bool:
+        return self.standby.peer is None and self.addresses.needs_standby(current)
+
+    def _end_search(self, now: float) -> None:
+        """End the trials, because the current server responds. One may become the standby."""
+        assert self.current is not None, "a response without a connection"
+        others = [one for one in self.trials.values() if one.node_id]
+        if others and self._lacks_standby(self.current):
+            self.standby.keep(self.trials.pop(max(others, key=_progress).number))
+            self._drop_useless_standby(now)
+        self._cancel_trials("not needed any more")
+
     def _identity_denial(self, peer: Peer) -> PermissionDenied | None:
         """Remember the identity of the token file's first token, and refuse any other one."""
         reported = peer.limits.get("identity")  # servers before 0.9.0 report none
@@ -413,8 +442,7 @@ class Connector:
         busy = {one.address for one in self.trials.values() if one.is_connected}
         if peer := self.addresses.next_parallel(busy):
             peer.due_at, peer.expected_s = now, self.addresses.dial_s(lag_s)
-            self._add_trial(peer, now)
-            self.effects.connect.append((peer.number, peer.address))
+            self._dial(peer, now)
 
     def _add_trial(self, peer: Peer, now: float) -> None:
         self.trials[peer.number] = peer
@@ -428,7 +456,9 @@ class Connector:
 
     @property
     def _standby_at(self) -> float:
-        """When to open a standby connection, or NEVER."""
+        """When to open a standby connection, or NEVER. A move to the leader leaves one behind."""
+        if self.current is None or self.addresses.expects_move(self.current):
+            return NEVER
         return self.standby.due_at if self._is_settled else NEVER
 
     def _renewal_at(self, *, may_move: bool) -> float:
@@ -440,37 +470,47 @@ class Connector:
         assert self.current is not None, "a renewal without a connection"
         if renewed := self.renewal.poll(now, self.addresses.spread_s()):
             peer = self.addresses.for_renewal(self.current, renewed)
-            self._add_trial(peer, now)
-            self.effects.connect.append((peer.number, peer.address))
+            self._dial(peer, now)
 
     def _open_standby(self, now: float) -> None:
         assert self.current is not None, "a standby without a present connection"
         peer = self.addresses.for_standby(self.current)
         self.standby.postpone(now)
-        self._add_trial(peer, now)
-        self.effects.connect.append((peer.number, peer.address))
+        self._dial(peer, now)
 
     def _attempt(self, now: float, *, may_move: bool) -> None:
         """Start the attempt that is due."""
-        if self.doubt.is_unresponsive and (standby := self.standby.take()):
-            standby.is_standby = False
-            self.standby.postpone(now)
-            self._add_trial(standby, now)
-            self.effects.send.append((standby.number, _TEST_READ_FRAME))
-            return
         current, addresses = self.current, self.addresses
-        if current is None or self.doubt.is_unresponsive:
-            peer = addresses.next()
+        if self.doubt.is_unresponsive and self.standby.node_id:
+            self._try_standby(now)
+        elif current is None or self.doubt.is_unresponsive:
+            self._dial(addresses.next(), now)
         elif now < addresses.cluster.next_round.at:
-            peer = addresses.to_leader(current)
+            self._try_leader(current, now)
         elif unchecked := addresses.cluster.to_check:
-            peer = addresses.for_check(unchecked[0])
+            self._dial(addresses.for_check(unchecked[0]), now)
         else:
             self._finish_checks(now)
-            if self._attempt_at(may_move=may_move) > now:
-                return
-            peer = addresses.to_leader(current)
-        if current is None:
+            if self._attempt_at(may_move=may_move) <= now:
+                self._try_leader(current, now)
+
+    def _try_leader(self, current: Peer, now: float) -> None:
+        if self.standby.node_id == current.leader_id != 0:
+            self._try_standby(now, current.leader_id)
+        else:
+            self._dial(self.addresses.to_leader(current), now)
+
+    def _try_standby(self, now: float, expected_leader: int = 0) -> None:
+        """Turn the standby into a trial, which needs only the test read."""
+        peer = self.standby.take()
+        assert peer is not None, "no standby"
+        peer.is_standby, peer.expected_leader = False, expected_leader
+        self.standby.postpone(now)
+        self._add_trial(peer, now)
+        self.effects.send.append((peer.number, _TEST_READ_FRAME))
+
+    def _dial(self, peer: Peer, now: float) -> None:
+        if self.current is None:
             self._set_current(peer)
             self._begin_step(peer, now)
         else:
@@ -562,7 +602,9 @@ class Connector:
             self.addresses.failed(peer, reason, now, self._session.freshness(now))
         if self.trials.pop(peer.number, None):
             return
-        trial = max(self.trials.values(), key=_progress, default=None) or self.standby.take()
+        trial = max(self.trials.values(), key=_progress, default=None)
+        if self.standby.node_id and not (trial and trial.node_id):
+            trial = self.standby.take()
         self._set_current(trial)
         self._session.left()
         self._session.suspend(reason)
@@ -574,12 +616,20 @@ class Connector:
                 self._begin(now)
 
     def _move(self, trial: Peer, now: float) -> None:
-        """Close the current connection, and move the session to a successful trial."""
+        """Move the session to a successful trial. A healthy former connection may stay open."""
         current = self.current
         assert current is not None, "a trial without a present connection"
         why = "it leads" if trial.expected_leader else f"{current.address} does not serve"
         why = "the credential was renewed" if trial.renewed else why
-        self._disconnect(current, f"moving to {trial.address}: {why}")
+        is_healthy = self._session.bound_id and not (self.doubt.is_test_sent or trial.renewed)
+        if is_healthy and "detach" in current.limits and self._lacks_standby(current):
+            detach = encode(FrameType.DETACH, self._session.bound_id)
+            self.effects.send.append((current.number, detach))
+            # It is unusable until the next WELCOME, which follows the session's last frames.
+            current.node_id, current.ready_at = 0, None
+            self.standby.keep(current)
+        else:
+            self._disconnect(current, f"moving to {trial.address}: {why}")
         self._set_current(trial)
         self._session.left()
         self._restart_detector(now)

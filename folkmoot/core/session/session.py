@@ -298,7 +298,7 @@ class SessionClient:
                     if frame_type == RESULTS:
                         self.signs.received_results(len(fields[2]), len(body))
                     elif frame_type == KEPT and flags:
-                        self._on_fleet_size(1 << flags)
+                        self._on_fleet_size(1 << flags, now)
                 elif number in connector.trials:
                     connector.on_trial_frame(number, now, frame_type, decode(frame_type, body))
                     # If this frame made the trial the current connection, the session may now be
@@ -494,7 +494,7 @@ class SessionClient:
 
     def left(self) -> None:
         """Handle the end of the current connection: requeue reads, and fail sent admin requests."""
-        self.bound = False
+        self.bound, self._resumed_on = False, 0
         self.signs.forget()
         self.pipeline.left()
         self.reads.repeat()
@@ -629,6 +629,11 @@ class SessionClient:
         return self.signs.freshness(now)
 
     @property
+    def bound_id(self) -> int:
+        """The ID of the session that the current connection carries, or 0."""
+        return self.session.id if self.bound else 0
+
+    @property
     def is_live(self) -> bool:
         """Whether the application has a session that it may rely on."""
         return self.session.owns
@@ -669,9 +674,10 @@ class SessionClient:
                     self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.signs.timeout_s))
             self._on_quorum_response(now)
 
-    def _on_fleet_size(self, sessions: int) -> None:
+    def _on_fleet_size(self, sessions: int, now: float) -> None:
         if sessions != self.connector.addresses.sessions:
-            self.connector.addresses.sessions = sessions
+            self.reschedule()
+            self.connector.update_fleet_size(sessions, now)
             self._pace()
 
     def _on_results(self, now: float, fields: list[object]) -> None:

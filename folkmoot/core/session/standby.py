@@ -22,15 +22,23 @@ class Standby:
         self._addresses = addresses
         self._next_at = NEVER
         self._backoff = 1
+        self.planned_for = 0
+        """The number of sessions over which the next attempt was spread."""
 
     @property
     def due_at(self) -> float:
         """When to attempt a connection."""
         return self._next_at if self.peer is None else NEVER
 
+    @property
+    def node_id(self) -> int:
+        """The standby's server, or 0 if there is none or it has yet to send WELCOME."""
+        return 0 if self.peer is None else self.peer.node_id
+
     def plan(self, current: Peer, now: float) -> None:
         """Decide whether the session, which is now on `current`, needs a standby."""
         self._backoff, self._next_at = 1, NEVER
+        self.planned_for = self._addresses.sessions
         if self._addresses.needs_standby(current):
             self._next_at = now + self._addresses.standby_delay_s()
 
@@ -38,6 +46,10 @@ class Standby:
         """Back off after an attempt, or after losing the connection."""
         self._next_at = max(self._next_at, now + self._backoff * self._addresses.standby_delay_s())
         self._backoff = min(2 * self._backoff, _BACKOFF_MAX)
+
+    def keep(self, peer: Peer) -> None:
+        """Make an open connection the standby."""
+        self.peer, peer.is_standby, peer.expected_leader, peer.renewed = peer, True, 0, None
 
     def take(self) -> Peer | None:
         """Remove and return the connection."""

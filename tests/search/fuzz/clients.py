@@ -35,7 +35,7 @@ SAID = (
     *(FrameType.COMMANDS,) * 30,
     *(FrameType.READ,) * 6,
     *(FrameType.KEEP_ALIVE, FrameType.KEEP_ALIVE, FrameType.ADMIN),
-    *(FrameType.CLOSE_SESSION, FrameType.CLOSE_SESSION),
+    *(FrameType.CLOSE_SESSION, FrameType.CLOSE_SESSION, FrameType.DETACH),
 )
 """What a client says that has a session."""
 ADMIN = (
@@ -182,6 +182,8 @@ class Stranger(Client):
         super().heard(frame_type, fields)
         if frame_type in (FrameType.SESSION, FrameType.SESSION_ENDED):
             self._is_opening = False
+        elif frame_type is FrameType.WELCOME:
+            self.session_id = 0
 
     def talk(self, rng: Random) -> None:
         """Send some frames at once, and perhaps do not read the answers."""
@@ -221,7 +223,7 @@ class Stranger(Client):
                 ids = self.world.session_ids() or [1]
                 first = rng.choice((1, self.sequence + 1, some if is_wild else 1 + some // 2))
                 return [some if is_wild else rng.choice(ids), secret, rng.choice((0, some)), first]
-            case FrameType.CLOSE_SESSION:
+            case FrameType.CLOSE_SESSION | FrameType.DETACH:
                 return [session]
             case FrameType.KEEP_ALIVE:
                 return [session, self.answered, self.event_index, some]

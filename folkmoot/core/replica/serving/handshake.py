@@ -85,6 +85,10 @@ class ClientHandshake:
         connection.is_operator = self._is_operator(connection, announced)
         self._table.admit(connection)
         connection.greeted = True
+        self.welcome(connection)
+
+    def welcome(self, connection: ClientConnection) -> None:
+        """Send WELCOME on a connection that has no session."""
         connection.link.frame_bytes_max = SMALL_BYTES_MAX
         connection.put(self._welcome_frame(connection.identity if connection.token_hash else ""))
 
@@ -110,6 +114,7 @@ class ClientHandshake:
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
                 "cancel": True,
+                "detach": True,
                 "leases": True,
                 "probes": True,
                 "standby": sessions <= self._table.limit,

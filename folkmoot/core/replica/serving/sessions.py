@@ -1,4 +1,4 @@
-"""Binds replicated sessions to connections: open, resume, keep-alive and close.
+"""Binds replicated sessions to connections: open, resume, keep-alive, detach and close.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -66,6 +66,7 @@ class ClientSessions:
         answers: ClientOutput,
         meter: WorkMeter,
         why_closed: Callable[[], str],
+        welcome: Callable[[ClientConnection], None],
     ) -> None:
         self._local = local
         self._table = table
@@ -78,6 +79,7 @@ class ClientSessions:
         self._meter = meter
         self._load = LoadGauge(router.counts, outstanding, meter)
         self._why_closed = why_closed
+        self._welcome = welcome
         self._disconnected: dict[int, float] = {}
         """When each session lost its connection to this server, unless it has resumed here since.
         """
@@ -220,6 +222,20 @@ class ClientSessions:
         if connection.is_for(session_id, FrameType.CLOSE_SESSION):
             self._outstanding.add_close(session_id, encode_close(session_id))
 
+    def detach(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Handle a DETACH frame: the session moves away, and leaves this connection as a standby.
+
+        Nothing of that session may follow the new WELCOME, so a connection that still awaits other
+        responses is closed instead.
+        """
+        (session_id,) = decode(FrameType.DETACH, body)
+        if not connection.is_for(session_id, FrameType.DETACH) or connection.reads_waiting:
+            raise Unavailable("this connection has unanswered requests: open another as a standby")
+        self.forget(connection)
+        connection.session_id = connection.resumed_at = connection.refused_from = 0
+        connection.delivery = None
+        self._welcome(connection)
+
     def touched(self, session_id: int) -> None:
         """Schedule delivery of a session's new results or events, if it is connected here."""
         connection = self._table.by_session.get(session_id)
@@ -306,7 +322,7 @@ class ClientSessions:
         self._outstanding.add_report(report.session, report.as_group())
 
     def forget(self, connection: ClientConnection) -> None:
-        """Detach a closed connection from its session, which stays open."""
+        """Detach a connection from its session, which stays open."""
         # The client may have repeated the open request on a newer connection.
         if self._opening.get(connection.opening) is connection:
             del self._opening[connection.opening]

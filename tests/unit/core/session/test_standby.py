@@ -3,11 +3,11 @@
 import pytest
 
 from folkmoot.core.config import ClientConfig, TlsConfig
-from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.codec import pack
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import CLUSTER, Driver
 from tests.support.core.session_parts import addresses_of, served
 
 
@@ -125,19 +125,22 @@ def test_a_failed_standby_attempt_is_not_repeated_at_once():
     assert not client.trial
 
 
-@pytest.mark.parametrize("is_lost", [False, True])
-def test_an_old_standby_is_not_replaced_at_once_after_its_loss_or_use(is_lost):
+def test_an_old_standby_is_not_replaced_at_once_after_its_loss():
     client, connector = with_standby()
     client.wait(100.0)
-    if is_lost:
-        client.core.disconnected(connector.standby.peer.number, "reset", client.now)
-    else:
-        client.do(client.target())
-        wait_for_trial(client)
-        assert client.trial_sent[-1][0] is FrameType.READ
-        client.results(1, 30, [5, None, None])
+    client.core.disconnected(connector.standby.peer.number, "reset", client.now)
     client.turn()
     assert (connector.standby.peer, client.trial) == (None, "")
+
+
+def test_the_standby_stays_open_if_a_slow_server_answers_after_all():
+    client, connector = with_standby()
+    client.do(client.target())
+    wait_for_trial(client)
+    assert client.trial_sent[-1][0] is FrameType.READ
+    client.results(1, 30, [5, None, None])
+    assert (client.disconnects, client.trial) == ([], "")
+    assert connector.standby.node_id == 2
 
 
 def test_a_standby_attempt_waits_for_other_trials():
@@ -149,11 +152,61 @@ def test_a_standby_attempt_waits_for_other_trials():
     assert [one.expected_leader for one in client.core.connector.trials.values()] == [2]
 
 
-def test_the_standby_is_closed_when_the_session_moves_to_its_server():
-    client, connector = with_standby()
+def moved_over_the_standby(**told):
+    client = settled(**told)
+    client.trial_welcomed(node=2, leader=1)
     client.receive(FrameType.LEADER, 2, "b:1")
     wait_for_trial(client)
-    client.trial_welcomed()
+    assert (client.core.connector.attempts, client.trial_sent[-1][0]) == (2, FrameType.READ)
     client.trial_serves()
     client.session()
-    assert (connector.node_id, connector.standby.peer) == (2, None)
+    return client, client.core.connector
+
+
+def test_a_move_closes_the_former_connection_if_its_server_cannot_detach():
+    client, connector = moved_over_the_standby()
+    assert (connector.node_id, connector.standby.peer, len(client.disconnects)) == (2, None, 1)
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_the_former_connection_is_a_standby_once_its_server_confirms(is_confirmed):
+    client, connector = moved_over_the_standby(detach=True)
+    assert (client.trial_sent[-1][0], client.disconnects) == (FrameType.DETACH, [])
+    frames = [(FrameType.KEPT, 0, pack([1, 30]))]
+    if is_confirmed:
+        welcome = [PROTOCOL_VERSION, CLUSTER, 1, 2, "b:1", client.members]
+        frames.append((FrameType.WELCOME, 0, pack(welcome)))
+    client.core.received(1, frames, client.now)
+    client.sent.clear()
+    client.lose()
+    assert (connector.number == 1) == is_confirmed
+    assert bool(client.frames(FrameType.RESUME_SESSION)) == is_confirmed
+
+
+@pytest.mark.parametrize(
+    ("directory", "sessions", "delay_s"), [("certs", 1024, 21), ("certs", 64, 0), ("", 4096, 0)]
+)
+def test_the_first_move_to_the_leader_is_spread_only_in_a_large_tls_fleet(
+    directory, sessions, delay_s
+):
+    addresses = addresses_of(share=1.0, tls=TlsConfig(directory=directory))
+    addresses.sessions, peer = sessions, addresses.next()
+    addresses.update_leader(peer, 100.0, 2, "b")
+    assert addresses.leader_at(peer) == 100 + delay_s
+
+
+def test_an_early_client_opens_a_standby_once_the_fleet_has_grown():
+    client = settled(sessions=1)
+    client.core.received(1, [(FrameType.KEPT, 10, pack([1, 30]))], client.now)
+    wait_for_trial(client)
+    assert client.trial_peer.is_standby
+
+
+def test_a_client_that_cannot_reach_the_leader_still_opens_a_standby():
+    client = settled()
+    client.trial_lost()
+    client.receive(FrameType.LEADER, 2, "b:1")
+    client.now += 100.0
+    client.turn()
+    client.trial_lost()
+    assert client.trial_peer.is_standby
