@@ -11,6 +11,10 @@ import folkmoot
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import NotAMember, StorageError
 from folkmoot.core.replica.membership import lifecycle
+from folkmoot.core.server.joining import identity_of
+from folkmoot.core.server.stored_members import check_owner
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log_store import LogStore
 from tests.support.cli.runner import cli
 from tests.support.nodes import QUICK, Nodes, has_settled
 from tests.support.polling import until
@@ -71,12 +75,24 @@ async def test_the_survivor_starts_although_its_join_address_is_an_old_member(no
     async with all_running(nodes):
         pass
     await recover(nodes, 1)
+    async with nodes.node(1) as survivor:
+        await until(lambda: survivor.status()["role"] == "leader")
     has_started = False
     with pytest.raises(NotAMember, match="lost its majority and was replaced"):  # noqa: PT012
         async with nodes.node(2) as old, nodes.node(1, join=joining(nodes, 2)):
             has_started = True
             await old.wait_stopped()
     assert has_started
+
+
+def test_an_unfinished_join_under_another_hosts_id_continues_only_with_join(nodes):
+    answer = {"levels": {}, "limits": {}, "cluster": "default", "succeeds": []}
+    identity = identity_of(answer | {"node_id": 2, "cluster_id": b"c" * 16}, b"d" * 16)
+    files, config = MemoryFiles(), nodes.node(3).config
+    LogStore.open(files, config.storage, identity).close()
+    check_owner(files, nodes.node(3, join=joining(nodes, 1)).config, identity)
+    with pytest.raises(StorageError, match="pass --join again"):
+        check_owner(files, config, identity)
 
 
 async def test_a_client_is_told_of_lost_writes_and_keeps_its_url(nodes, caplog, monkeypatch):

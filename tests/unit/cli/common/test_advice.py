@@ -30,6 +30,12 @@ def test_arguments_are_not_listed_as_options():
     assert "KEY" not in options
 
 
+def test_the_command_that_undoes_a_deletion_keeps_the_url(shell, server_url):
+    shell("set old/map key 1")
+    shell("resource delete --prefix old/ --yes")
+    assert f"export --prefix old/ --url {server_url} --before " in shell.stderr
+
+
 def test_recover_prints_a_start_command_with_tls_and_keyring(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     plant("data")
