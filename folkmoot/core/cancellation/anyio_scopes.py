@@ -45,6 +45,19 @@ def cancelled_parent(scope: Any, ignored_shields: Container[object]) -> Any:
     return None
 
 
+def unwind(scope: Any, task: object) -> bool:
+    """Take the running task out of the scopes inside `scope`. Return whether there were any."""
+    was_inside = False
+    for child in tuple(getattr(scope, "_child_scopes", ())):
+        if getattr(child, "_host_task", None) is task:
+            unwind(child, task)
+            child.__exit__(None, None, None)
+            # It may belong to a task group, whose children a cancellation must still reach.
+            child._host_task, was_inside = _ENDED_TASK, True
+            scope._child_scopes.add(child)
+    return was_inside
+
+
 def forget_task(scope: Any, task: object) -> None:
     """Remove an ended task from the scopes that it left open, which would keep it alive forever."""
     with suppress(AttributeError):

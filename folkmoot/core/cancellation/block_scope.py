@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
@@ -29,7 +30,16 @@ class BlockScope:
     anyio mistakes that for an external cancellation, and propagates the scope's own cancellation.
     """
 
-    __slots__ = ("_cancelling", "_cleanup", "_gate", "_is_open", "_receipt", "_scope", "task")
+    __slots__ = (
+        "_cancelling",
+        "_cleanup",
+        "_gate",
+        "_is_open",
+        "_on_task_ended",
+        "_receipt",
+        "_scope",
+        "task",
+    )
 
     def __init__(self, scope: anyio.CancelScope) -> None:
         self.task: Any = None
@@ -41,6 +51,7 @@ class BlockScope:
         self._cancelling = 0
         """`Task.cancelling()` on entry, and later just before this scope was cancelled."""
         self._is_open = False
+        self._on_task_ended: Callable[[object], None] | None = None
         self._receipt: Receipt | None = None
 
     @property
@@ -54,13 +65,16 @@ class BlockScope:
     def _reason(self) -> str:
         return f"{_REASON} (block {id(self):x})"
 
-    def enter(self) -> None:
-        """Begin the block in the running task."""
+    def enter(self, on_task_ended: Callable[[object], None] | None = None) -> None:
+        """Begin the block. `on_task_ended` is called if an asyncio task ends inside it."""
         self.task, self._is_open = running_task(), True
         self._scope.__enter__()
         if is_application_task(self.task):
             self._cancelling = self.task.cancelling()
             self._gate = type(self._scope)().__enter__()
+            if on_task_ended is not None:
+                self._on_task_ended = on_task_ended
+                self.task.add_done_callback(on_task_ended)
 
     def stop(self) -> None:
         """Cancel the block. On asyncio, it can then await until its cleanup time ends."""
@@ -85,11 +99,24 @@ class BlockScope:
         if self._cleanup is not None:
             self.cancel()
 
+    def unwind(self) -> bool:
+        """Leave the scopes that a function has left open in this block, in an unfinished generator.
+
+        Return whether there were any. anyio would refuse to leave the block's own scope.
+        """
+        return anyio_scopes.unwind(self._gate, self.task)
+
     def forget_task(self) -> None:
-        """Drop the references to an asyncio task that has ended without leaving the block."""
+        """Drop the references to an asyncio task that will never leave the block."""
+        self._unwatch_task()
         self.end_cleanup()
         anyio_scopes.forget_task(self._scope, self.task)
         self.task, self._gate, self._is_open = None, None, False
+
+    def _unwatch_task(self) -> None:
+        if self._on_task_ended is not None:
+            self.task.remove_done_callback(self._on_task_ended)
+            self._on_task_ended = None
 
     def _drop_cleanup(self) -> None:
         cleanup, self._cleanup = self._cleanup, None
@@ -114,6 +141,7 @@ class BlockScope:
         gate, self._gate, self._is_open = self._gate, None, False
         if self._receipt is not None:
             self._receipt.close()
+        self._unwatch_task()
         outer = cleanup_around(self.task, self._scope) if self._scope.cancel_called else None
         self._drop_cleanup()
         try:
@@ -138,6 +166,7 @@ class BlockScope:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool:
+        self.unwind()
         rest = self.leave(kind, error, trace)
         if rest is not None and rest is not error:
             raise rest

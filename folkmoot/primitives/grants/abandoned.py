@@ -12,6 +12,7 @@ import math
 
 from folkmoot.core.runtime import real_time
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guard import BlockGuard
 
 COLLECT_AFTER_S = 2.0
 """Seconds from the end of the task until the collection, in which its error is usually dropped."""
@@ -19,12 +20,31 @@ COLLECT_INTERVAL_S = 30.0
 """The shortest time between two forced collections in one process."""
 
 
+def abandon(claim: Claim) -> None:
+    """Handle the end of a task or job inside a claim's block."""
+    for guard in claim.guards:
+        if isinstance(guard, BlockGuard):
+            guard.forget_task()
+    if claim.has_block and claim.is_granted:
+        warn_of_abandoned(claim)
+        Collector(claim).schedule()
+
+
+def abandon_inside(job: Claim) -> None:
+    """Handle the blocks that a job's function has left open in the running task."""
+    for inner in job.client.guarding.enclosing()[::-1]:
+        if inner is job:
+            break
+        if isinstance(inner, Claim):
+            abandon(inner)
+
+
 def warn_of_abandoned(claim: Claim) -> None:
     """Log that the task which entered a claim's block has ended without leaving it."""
     claim.client.warn(
-        f"the task that entered {claim.title} has ended inside the block, so the release waits "
-        "until the block is left or garbage-collected: close a generator that yields inside the "
-        "block with contextlib.aclosing, or acquire outside the generator"
+        f"the task or job that entered {claim.title} has ended inside the block, so the release "
+        "waits until the block is left or garbage-collected: close a generator that yields inside "
+        "the block with contextlib.aclosing, or acquire outside the generator"
     )
 
 

@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
 from folkmoot.core.client import call_hook
-from folkmoot.primitives.grants.guarded_grant import G, call_with
+from folkmoot.primitives.grants.abandoned import abandon_inside
+from folkmoot.primitives.grants.guarded_grant import G, call_with, claim_of
 
 
 @types.coroutine
@@ -20,14 +21,19 @@ def call_as_job(function: Callable[[G], Awaitable[object]], grant: G) -> Generat
     context, coroutine = call_hook.current.job_context(), call_with(function, grant)
     step: Callable[[Any], Any] = coroutine.send
     value = None
-    while True:
-        try:
-            request = context.run(step, value)
-        except StopIteration:
-            return
-        finally:
-            value = None  # an exception would form a cycle with this frame
-        try:
-            step, value = coroutine.send, (yield request)
-        except BaseException as error:  # noqa: BLE001 - it is passed on
-            step, value = coroutine.throw, error
+    try:
+        while True:
+            try:
+                request = context.run(step, value)
+            except StopIteration:
+                return
+            finally:
+                value = None  # an exception would form a cycle with this frame
+            try:
+                step, value = coroutine.send, (yield request)
+            except BaseException as error:  # noqa: BLE001 - it is passed on
+                step, value = coroutine.throw, error
+    finally:
+        # The task outlives the job, so it must not stay inside a generator that the job abandoned.
+        if (scope := grant._scope) is not None and scope.unwind():  # noqa: SLF001
+            abandon_inside(claim_of(grant))

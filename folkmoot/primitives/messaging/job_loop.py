@@ -254,6 +254,14 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
         if failure is not None and not (failure is not error and isinstance(failure, TaskLost)):
             self.client.log_error(self._name(task), failure)
 
+    def _on_cancelled(self, task: Task[Any], error: BaseException) -> None:
+        super()._on_cancelled(task, error)
+        # A job that is put back is delivered next, so doing that every time would starve the rest.
+        if task.id in self._pool.cancelled_jobs:
+            task._stray = error
+        else:
+            self._pool.cancelled_jobs.append(task.id)
+
     def _abandon(self, task: Task[Any]) -> None:
         super()._abandon(task)
         self.seat.leave()

@@ -62,7 +62,7 @@ class Task(Grant, Generic[V]):
     _has_returned = False
     """Whether the block is known to have reached its end."""
     _stray: BaseException | None = None
-    """A cancellation error of some other task that escaped from the block. It fails the job."""
+    """A cancellation error that fails the job, such as another task's that escaped the block."""
 
     def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
         super().__init__(holding)

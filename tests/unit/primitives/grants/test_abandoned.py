@@ -146,3 +146,44 @@ async def test_a_disabled_collector_is_not_run(folkmoot_simulation, collector, n
         await asyncio.sleep(5)
     assert not collector.times
     assert "the lock 'x' has ended inside the block" in caplog.text
+
+
+@pytest.mark.parametrize("ending", ["returns", "raises", "hangs"])
+async def test_a_job_that_abandons_a_generator_frees_its_grant_and_spares_the_worker(
+    folkmoot_simulation, ending, caplog
+):
+    async def job(task):
+        ran.append(task.value)
+        if task.value == "first":
+            cycle = [rows(cluster.lock("x"))]
+            cycle.append(cycle)
+            await anext(cycle[0])
+            await asyncio.sleep(100 * (ending == "hangs"))
+            assert ending != "raises", "a mistake"
+
+    async with folkmoot.open() as cluster:
+        ran, queue = [], cluster.queue("jobs", attempts=1)
+        await queue.put("first")
+        await queue.put("second")
+        async with queue.worker(job, ttl=0.5):
+            await asyncio.sleep(1)
+            for record in caplog.records:
+                record.exc_info = record.args = None  # pytest keeps these, and so the generator
+            await cluster.lock("x").acquire(timeout=4)
+    assert ran == ["first", "second"]
+    assert caplog.text.count("'x' has ended inside the block") == 1
+    assert ("a mistake" in caplog.text) == (ending == "raises")
+    assert "RuntimeError" not in caplog.text
+
+
+async def test_a_leader_that_abandons_a_generator_frees_its_grant(folkmoot_simulation):
+    async def lead(_):
+        async for _ in rows(cluster.lock("x")):
+            await anyio.sleep_forever()
+
+    async with folkmoot.open() as cluster:
+        async with cluster.election("e").campaign(on_elected=lead) as campaign:
+            await campaign.wait_elected()
+            await asyncio.sleep(1)
+        assert campaign.error is None
+        await cluster.lock("x").acquire(timeout=4)

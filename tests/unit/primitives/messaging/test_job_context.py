@@ -12,6 +12,7 @@ import folkmoot.sync
 from tests.contracts.grants.runtimes import Tasks, Threads, drive, result
 
 TENANT = ContextVar("tenant", default=None)
+on_asyncio = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 each_loop = pytest.mark.parametrize("loop", ["worker", "run"])
 each_kind = pytest.mark.parametrize("kind", ["queue", "schedule"])
 
@@ -63,6 +64,7 @@ def test_a_blocking_job_starts_with_the_context_of_its_thread(kind, loop):
 
 @each_kind
 @pytest.mark.folkmoot(seeds=1)
+@on_asyncio
 async def test_cancelling_a_job_ends_only_that_attempt(folkmoot_simulation, kind, caplog):
     attempts = []
 
@@ -78,7 +80,7 @@ async def test_cancelling_a_job_ends_only_that_attempt(folkmoot_simulation, kind
             await asyncio.sleep(3)
             assert not worker.is_closed
     assert attempts[:3] == [1, 1, 1]
-    assert caplog.text.count("replaces 1 of its tasks after a cancellation") == 1
+    assert caplog.text.count("was cancelled, and the worker continues") == 1
 
 
 def test_cancelling_all_tasks_stops_the_worker(caplog):
@@ -96,4 +98,40 @@ def test_cancelling_all_tasks_stops_the_worker(caplog):
             assert await worker.wait(timeout=20)
 
     asyncio.run(main())
-    assert "replaces" not in caplog.text
+    assert "worker continues" not in caplog.text
+
+
+@pytest.mark.folkmoot(seeds=1)
+@on_asyncio
+async def test_a_job_that_is_always_cancelled_does_not_starve_others(folkmoot_simulation, caplog):
+    runs = []
+
+    async def job(task):
+        runs.append((task.value, task.attempt))
+        if task.value == "hangs":
+            asyncio.current_task().cancel()
+            await anyio.sleep_forever()
+
+    async with folkmoot.open() as cluster:
+        queue = cluster.queue("jobs", attempts=2)
+        first, _ = await queue.put("hangs"), await queue.put("next")
+        async with queue.worker(job):
+            await asyncio.sleep(8)
+    assert runs == [("hangs", 1), ("hangs", 1), ("next", 1), ("hangs", 2)]
+    assert f"job {first} of {queue!r} (attempt 2) was cancelled" in caplog.text
+
+
+@pytest.mark.folkmoot(seeds=1)
+@on_asyncio
+async def test_a_job_does_not_inherit_a_swallowed_cancellation(folkmoot_simulation):
+    counts = []
+
+    async def job(_):
+        counts.append(asyncio.current_task().cancelling())
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await anyio.sleep_forever()
+
+    async with folkmoot.open() as cluster, (await source_of(cluster, "queue")).worker(job):
+        await asyncio.sleep(1)
+    assert counts == [0, 0]
