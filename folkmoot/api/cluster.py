@@ -67,7 +67,6 @@ from folkmoot.core.session.addresses import Addresses
 from folkmoot.core.session.renewal import Credential
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.barrier import Barrier
@@ -1157,7 +1156,7 @@ class Cluster:
         left = Deadline(timeout)
         while True:
             page = (prefix, after, _PAGE)
-            rows, _ = await directory.query(Directory.list, *page, timeout=left.seconds())
+            rows, _ = await directory.query("list", *page, timeout=left.seconds())
             found += [ResourceInfo(*row) for row in rows]
             if len(rows) < _PAGE:
                 return found
@@ -1178,18 +1177,16 @@ class Cluster:
         """
         check_name(name, self._client.limits.name_bytes_max)
         directory, left = self._client.directory, Deadline(timeout)
-        row, _ = await directory.query(Directory.find, name, timeout=left.seconds())
+        row, _ = await directory.query("find", name, timeout=left.seconds())
         if row is None:
             return False
         # Another client may delete the resource first, or the cluster may remove it as unused.
         with suppress(ResourceDeleted):
-            while ahead := await directory.command(
-                Directory.delete, row[1], timeout=left.seconds()
-            ):
+            while ahead := await directory.command("delete", row[1], timeout=left.seconds()):
                 # The resource's fencing tokens are ahead of the log index, so a new resource could
                 # repeat them. Advance the log with commands that do nothing, and try again.
                 for _ in range(min(ahead - 1, 100, self._client.config.outbox_max // 2)):
-                    directory.send(Directory.choice_over, 0).abandon()
+                    directory.send("choice_over", 0).abandon()
         return True
 
     async def exists(self, name: str, *, timeout: Duration | None = None) -> bool:

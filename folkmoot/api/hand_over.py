@@ -28,9 +28,9 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
+from folkmoot.core.protocol.client_frames import OFFERED_MAX, OFFERED_MAX_MS
 from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resources.directory import OFFERED_MAX, OFFERED_MAX_MS, Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain
@@ -137,7 +137,7 @@ class HandOver:
         # Resend the reads in flight, which could otherwise be answered after the offer has closed
         # their resources.
         client.core.reads.repeat()
-        call = client.directory.send(Directory.offer, digest, self._within_ms, ids)
+        call = client.directory.send("offer", digest, self._within_ms, ids)
         await call.wait(self._timeout_s)
         if call.session_id != session_id:
             raise SessionExpired("nothing is handed over: the session was lost, with all it held")
@@ -209,7 +209,5 @@ async def take_over(
     names: list[str] = []
     for heir, part in zip((client, mutex_client or client), parse_offer(offer), strict=False):
         heir.has_taken_over = True
-        names += await heir.directory.command(
-            Directory.take_over, *part, within_ms, timeout=left.seconds()
-        )
+        names += await heir.directory.command("take_over", *part, within_ms, timeout=left.seconds())
     return names

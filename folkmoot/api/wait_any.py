@@ -20,6 +20,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import Undo
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -30,7 +31,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.runtime.backend import ON_BEHALF_OF, caller
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.grants.confirmation import WaitDropped
@@ -192,7 +192,7 @@ async def _choose(
         client.open_choices.remove(choice)
         # Let the cluster forget which alternative has won. A session's commands are applied in
         # order, so the losing requests are withdrawn before that, and cannot be granted.
-        client.directory.undo(Directory.choice_over, choice)
+        Undo(client.directory, "choice_over", (choice,), None).issue()
     if race.error is not None:
         if race.first is not None:
             await _put_back(race.first[1])

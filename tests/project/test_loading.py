@@ -27,6 +27,7 @@ NOT_IN_A_CLIENT = (
     *(f"folkmoot.core.{name}" for name in ("budget", "raft", "replica", "server", "snapshot")),
     *("folkmoot.core.state.multiplexer", "folkmoot.core.storage.log_store"),
     *(f"folkmoot.core.state.{name}" for name in ("applying", "access.quotas", "sessions.table")),
+    "folkmoot.core.state.resources",
     "folkmoot.transport.tcp",
 )
 

@@ -73,6 +73,10 @@ UNSERVED = "unserved"
 """A cause of session loss: no server responded."""
 TOGETHER_MAX = 100
 """The most commands in one transaction."""
+OFFERED_MAX = 1000
+"""The most resources that a session can list in a handover offer."""
+OFFERED_MAX_MS = 600_000
+"""The longest time that a session can request for a handover."""
 REQUIRE = "require"
 """A directory command that does nothing except check its fence."""
 EXISTING = 0

@@ -41,6 +41,8 @@ class LeaseScope(NamedTuple):
         return f"<LeaseScope of lease {self.lease}>"
 
 
+LISTED_MAX = 500
+"""The most leases on one page of `list_leases`."""
 SCOPE_FIELDS = len(LeaseScope._fields)
 LEASE_AT, PROOF_AT, ATTEMPT_AT = map(LeaseScope._fields.index, ("lease", "proof", "attempt"))
 """Field positions in a decoded scope. Building a `LeaseScope` would add 10% to a command's cost."""

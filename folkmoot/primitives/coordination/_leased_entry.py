@@ -21,7 +21,6 @@ from folkmoot.core.errors import (
 from folkmoot.core.session import outcomes
 from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.grants.lease_undo import LeaseUndo
@@ -131,7 +130,7 @@ class LeasedEntry(Generic[V]):
                 return
         self._version = 0
         # If the lease has ended, this raises LeaseLost, which is more informative than NotHeld.
-        await self.lease.ask(Directory.inspect_lease, left=left)
+        await self.lease.ask("inspect_lease", left=left)
         raise NotHeld(
             f"lease {self.lease.number} has no entry {name!r} in {resource.type_name} "
             f"{resource.name!r}: call obtain() to add it"

@@ -36,7 +36,7 @@ from folkmoot.core.client.first_call import (
     checks_sizes,
     local_limit_noted,
 )
-from folkmoot.core.client.resource import Call, Operation
+from folkmoot.core.client.resource import Call, Operation, Undo
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
@@ -646,7 +646,7 @@ class Election(Proxy, Watchable, Generic[V]):
             # With no block to stop, wait for the release, so that the caller's next read sees it.
             if claim.owner is None:
                 wait_s = _RELEASE_S if (left_s := left.seconds()) is None else left_s
-                withdrawal = self._resource.undo(self._words.withdraw, claim.key)
+                withdrawal = Undo(self._resource, claim.kind.withdrawal, (claim.key,), None).issue()
                 with suppress(FolkmootError):
                     await withdrawal.wait(min(wait_s, _RELEASE_S))
         return count

@@ -15,7 +15,6 @@ from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import Fenced, FolkmootError, OutcomeUnknown, SessionEnded
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resources.directory import Directory
 
 
 class WaitDropped(Exception):
@@ -74,7 +73,7 @@ class _Confirm(Undo):
     def __init__(self, confirmation: Confirmation, claim: _Claim, token: int) -> None:
         resource_id = claim.resource.resource_id
         scope = claim.scope and claim.scope._replace(fence_resource=resource_id, fence_token=token)
-        name, args = Directory.confirm_grant.__name__, (resource_id, claim.key)
+        name, args = "confirm_grant", (resource_id, claim.key)
         super().__init__(claim.resource.client.directory, name, args, scope or (resource_id, token))
         self._confirmation = confirmation
 

@@ -20,13 +20,12 @@ from typing import Any
 
 import anyio
 
-from folkmoot.core.client.resource import Undo
+from folkmoot.core.client.resource import Call, ResourceHandle, Undo
 from folkmoot.core.errors import Deadlock, FolkmootError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.backend import ON_BEHALF_OF
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.sessions.deadlock import NAMED_MAX
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.grants.claim import Claim
@@ -91,10 +90,10 @@ class _Reports(ExitStack):
         """
         number = next(client.numbers)
         args = number, waits[-NAMED_MAX:], holds[-NAMED_MAX:]
-        call = Undo(client.directory, Directory.blocked.__name__, args, None)
+        call = Undo(client.directory, "blocked", args, None)
         call.waiter = _DetectionResult(self._waiter)
         call.issue()
-        self.callback(client.directory.undo, Directory.unblocked, number)
+        self.callback(_report_unblocked, client.directory, number)
 
     def link_later(self, waits: list[Claim], holds: list[Claim], elsewhere: list[Claim]) -> None:
         """After `LINK_AFTER_S`, extend deadlock detection to the grants `elsewhere`.
@@ -113,7 +112,7 @@ class _Reports(ExitStack):
                 reports.send(holding, [awaited], _places(elsewhere))
                 # This command has no effect, but its response shows that the holding session's
                 # report has been applied.
-                await holding.directory.undo(Directory.unblocked, next(holding.numbers)).wait()
+                await _report_unblocked(holding.directory, next(holding.numbers)).wait()
                 reports.send(waiting, _places(waits), [*_places(holds), held])
                 await anyio.sleep_forever()
 
@@ -153,3 +152,7 @@ class _DetectionResult(Waiter[None]):
 
 def _places(claims: Iterable[Claim]) -> Places:
     return [[one.resource.resource_id, one.key] for one in claims]
+
+
+def _report_unblocked(directory: ResourceHandle, number: int) -> Call[Any]:
+    return Undo(directory, "unblocked", (number,), None).issue()

@@ -24,13 +24,12 @@ from folkmoot.core.protocol.lease_scope import (
     LEASE_SECRET_BYTES,
     LEASE_TTL_MAX_MS,
     LEASE_TTL_MIN_MS,
+    LISTED_MAX,
     NEEDS_UPGRADE,
     LeaseScope,
 )
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.leases.commands import LISTED_MAX
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.options import WriteOptions
 from folkmoot.primitives.grants.claim import Claim, ClaimKind, ReleaseCommand
@@ -147,7 +146,7 @@ class Lease:
             LeaseLost: The lease has expired or was revoked.
         """
         ttl_ms = None if ttl is None else _ttl_ms(ttl)
-        await self._state.ask(Directory.renew_lease, ttl_ms, left=self._deadline(timeout))
+        await self._state.ask("renew_lease", ttl_ms, left=self._deadline(timeout))
 
     async def revoke(self, *, timeout: Duration | None = None) -> None:
         """End the lease now: release its grants and delete its keys. Idempotent.
@@ -237,7 +236,7 @@ _LEASE_BLOCK = ClaimKind(
     LeaseLost,
     OperationTimeout,
     int,
-    Directory.close_lease,
+    "close_lease",
     None,
     is_exclusive=False,
 )
@@ -279,8 +278,8 @@ class _LeaseBlock(LeaseClaim):
 
     def release_command(
         self, command: ReleaseCommand | None = None
-    ) -> tuple[Any, tuple[object, ...]]:
-        return self.kind.withdraw, ()
+    ) -> tuple[str, tuple[object, ...]]:
+        return self.kind.withdrawal, ()
 
     def _send_release(self, command: ReleaseCommand | None = None) -> None:
         if self.ending is None:
@@ -322,7 +321,7 @@ async def create_lease(
     sent_at, digest = client.now(), hashlib.sha256(secret).digest()
     with _needs_leases():
         number = await client.directory.command(
-            Directory.open_lease, digest, ttl_ms, label, timeout=timeout
+            "open_lease", digest, ttl_ms, label, timeout=timeout
         )
     lease = Lease(client, f"lease-{number}-{secret.hex()}")
     state_of(lease, client).learn(sent_at, ttl_ms, ttl_ms, label)
@@ -334,7 +333,7 @@ async def find_lease(client: Client, lease_id: str, timeout: Duration | None) ->
     lease = Lease(client, lease_id)
     left = lease._deadline(timeout)  # noqa: SLF001 - of this module
     await require_leases(client, left)
-    await state_of(lease, client).ask(Directory.inspect_lease, left=left)
+    await state_of(lease, client).ask("inspect_lease", left=left)
     return lease
 
 
@@ -372,13 +371,13 @@ async def revoke_lease(client: Client, number: int, timeout: Duration | None) ->
         )
     number = integer(number, "number", 1)
     with _needs_leases():
-        return await client.directory.command(Directory.revoke_lease, number, timeout=timeout)
+        return bool(await client.directory.command("revoke_lease", number, timeout=timeout))
 
 
 async def _page(client: Client, after: int, left: Deadline) -> list[Any]:
     with _needs_leases():
-        page, _ = await client.directory.query(Directory.list_leases, after, timeout=left.seconds())
-    return page
+        page, _ = await client.directory.query("list_leases", after, timeout=left.seconds())
+    return list(page)
 
 
 def state_of(lease: Lease, client: Client) -> LeaseState:
@@ -434,7 +433,7 @@ async def wait_until_renewed(client: Client, lease: Lease) -> None:
     """
     state, margin = state_of(lease, client), client.config.drift_margin
     while True:
-        await state.ask(Directory.inspect_lease, left=NO_DEADLINE)
+        await state.ask("inspect_lease", left=NO_DEADLINE)
         if state.remaining() > (1 - margin) * (margin + 0.1) * state.ttl_s:
             return
         await client.sleep(min(state.ttl_s / 10, RETRY_MAX_S))

@@ -304,7 +304,7 @@ class LeaseClaim(Claim):
         if self.request.is_shared:
             # A withdrawal identifies only the request number, which another process may have reused
             # for a newer grant. Fence it, so that it can end only this grant.
-            if self.release_command(command)[0] is self.kind.withdraw:
+            if self.release_command(command)[0] == self.kind.withdrawal:
                 first = self._command(command, self.lease.scope(self.fence))
             conditional = self._command(UNUSED, self.lease.scope(self.fence, self.request.call_id))
             forms = RELEASE_FORMS[self._reason(command)]
@@ -329,7 +329,7 @@ class LeaseClaim(Claim):
 
     def _command(self, command: ReleaseCommand | None, scope: LeaseScope) -> LeaseCommand:
         operation, args = self.release_command(command)
-        return operation.__name__, args, scope
+        return operation, args, scope
 
     def _send(self, first: LeaseCommand, late: LeaseCommand, noun: str) -> LeaseUndo:
         rule = outcomes.LEASE_SHARED_RELEASE if self.request.is_shared else outcomes.LEASE_RELEASE
@@ -381,7 +381,7 @@ class _StillHeld(Undo):
     def __init__(self, claim: LeaseClaim) -> None:
         operation, args = claim.release_command(UNUSED)
         scope = claim.lease.scope(claim.fence, claim.request.call_id + 1)
-        super().__init__(claim.resource, operation.__name__, args, scope)
+        super().__init__(claim.resource, operation, args, scope)
         self._claim = claim
 
     def finished(self) -> None:

@@ -10,7 +10,6 @@ the lease, so a client with claims asks again before its deadline.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from folkmoot.core.client.background import BackgroundRetry
@@ -23,7 +22,6 @@ from folkmoot.core.session import outcomes
 from folkmoot.core.session.lease_states import TRANSITIONS, Input, State
 from folkmoot.core.session.outcomes import Sent
 from folkmoot.core.session.requests import EXPIRED, Ending, Request
-from folkmoot.core.state.resources.directory import Directory
 
 Client = SessionDriver[ResourceHandle]
 
@@ -125,14 +123,14 @@ class LeaseState(Request):
 
     # Called only in the event loop
 
-    async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
+    async def ask(self, operation: str, *args: object, left: Deadline) -> None:
         """Send an idempotent lease command, and retry temporary failures until `left` expires."""
         self.client.check_alone(f"this call of lease {self.number}")
-        is_read = operation is Directory.inspect_lease
+        is_read = operation == "inspect_lease"
         retry = None  # created on the first failure
         with Sent(outcomes.READ_ONLY if is_read else outcomes.LEASE_UPDATE) as sent:
             while self.ending is None:
-                if operation is Directory.close_lease:
+                if operation == "close_lease":
                     self.stop_claims()
                 try:
                     call = _LeaseCall(self, operation, *args)
@@ -156,7 +154,7 @@ class LeaseState(Request):
         """
         self.notice_missed_deadline()
         if not self.remaining():
-            await self.ask(Directory.inspect_lease, left=left)
+            await self.ask("inspect_lease", left=left)
             if not self.remaining():
                 raise self.error()
 
@@ -168,7 +166,7 @@ class LeaseState(Request):
         """
         self.client.check_alone(f"revoking lease {self.number}")
         self.client.check_running()
-        await self.ask(Directory.close_lease, left=left)
+        await self.ask("close_lease", left=left)
 
     def stop_claims(self) -> None:
         """End all claims, and stop relying on the lease, before it is revoked."""
@@ -278,7 +276,7 @@ class LeaseState(Request):
         """
         if not self._is_asking and self.client.is_running:
             self._is_asking = True
-            args = (Directory.renew_lease, None) if self._is_renewed else (Directory.inspect_lease,)
+            args = ("renew_lease", None) if self._is_renewed else ("inspect_lease",)
             self.client.issue_urgent(_Background(self, *args))
 
     # Called by the client's table of open requests
@@ -323,9 +321,9 @@ class _LeaseCall(Call[Any]):
 
     __slots__ = ("_lease", "_revocations", "_sent_at")
 
-    def __init__(self, lease: LeaseState, operation: Callable[..., Any], *args: object) -> None:
+    def __init__(self, lease: LeaseState, operation: str, *args: object) -> None:
         scope = lease.scope(call_id=int(lease.wants_events))
-        super().__init__(lease.resource, operation.__name__, args, scope)
+        super().__init__(lease.resource, operation, args, scope)
         self._lease, self._sent_at = lease, lease.client.now()
         self._revocations = lease.revocations
 

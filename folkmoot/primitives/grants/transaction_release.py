@@ -18,7 +18,7 @@ async def release_in_transaction(client: Client, claim: Claim) -> None:
     """Release a claim if the transaction that this client is collecting commits."""
     if claim.client is client:
         operation, args = claim.release_command()
-        await TransactionRelease(claim, claim.resource, operation.__name__, args, claim.scope).run()
+        await TransactionRelease(claim, claim.resource, operation, args, claim.scope).run()
     else:
         await _SiblingRelease(claim, client.directory, REQUIRE, (), claim.fence).run()
         if claim.release_call is not None:

@@ -16,7 +16,6 @@ from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
 from folkmoot.core.runtime import real_time
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_replay import ReplayWatch
@@ -290,7 +289,7 @@ class Follower:
         return Deadline(self._client.default_timeout_s if timeout is None else timeout)
 
     async def _committed(self) -> int:
-        _, index = await self._client.directory.query(Directory.owes_resync, self._resource.name)
+        _, index = await self._client.directory.query("owes_resync", self._resource.name)
         return index
 
     async def _run(self) -> None:

@@ -11,7 +11,6 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
-from folkmoot.core.state.resources.directory import Directory
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client, ResourceHandle
@@ -25,7 +24,7 @@ async def wait_until_recreated(resource: ResourceHandle) -> None:
     client, delay_s = resource.client, _FIRST_DELAY_S
     client.check_running()
     client.warn(f"{resource.type_name} {resource.name!r} was deleted; waiting for a new one")
-    find = partial(client.directory.query, Directory.find, resource.name)
+    find = partial(client.directory.query, "find", resource.name)
     while True:
         await client.sleep(delay_s)
         row, _ = await Retry(client, NO_DEADLINE).run(find)

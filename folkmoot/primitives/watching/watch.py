@@ -31,7 +31,6 @@ from folkmoot.core.client.deadline import NO_DEADLINE, QuotaRetry, Retry
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import FolkmootError, Overloaded, UsageError
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of
@@ -428,7 +427,7 @@ class Watch(Reader[WatchEvent, C]):
         later. This method polls until the server has no such event left to send.
         """
         resource = self._resource
-        ask = partial(resource.client.directory.query, Directory.owes_resync, resource.name)
+        ask = partial(resource.client.directory.query, "owes_resync", resource.name)
         while True:
             is_owed, index = await ask(consistency=Consistency.SEQUENTIAL, at_least=self.revision)
             if not is_owed:

@@ -202,7 +202,7 @@ class DirectRelease(Exchange):
 
     def _command(self) -> Undo:
         operation, args = self._claim.release_command()
-        return Undo(self._claim.resource, operation.__name__, args, None)
+        return Undo(self._claim.resource, operation, args, None)
 
     # These methods run in the event loop.
 

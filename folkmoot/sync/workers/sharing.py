@@ -30,7 +30,6 @@ from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
 from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED, Ending, Request
-from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants.claim import Claim
@@ -338,9 +337,7 @@ class Member(Session):
         Commands are applied in order, so it is enough to send a no-op and await its response.
         """
         with suppress(FolkmootError):
-            await self.cluster.client.directory.command(
-                Directory.choice_over, 0, timeout=CLOSE_TIMEOUT_S
-            )
+            await self.cluster.client.directory.command("choice_over", 0, timeout=CLOSE_TIMEOUT_S)
 
 
 def _closed_error() -> SessionClosed:

@@ -24,6 +24,7 @@ from folkmoot.core.protocol.lease_scope import (
     LEASE_LABEL_BYTES_MAX,
     LEASE_TTL_MAX_MS,
     LEASE_TTL_MIN_MS,
+    LISTED_MAX,
 )
 from folkmoot.core.state.access.policy_commands import PolicyCommands
 from folkmoot.core.state.contract.signature import Between, Size
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
     from folkmoot.core.state.leases.table import Lease
     from folkmoot.core.state.snapshot_freeze import Changes
 
-LISTED_MAX = 500
-"""The most leases on one page of `list_leases`."""
 
 Ttl = Annotated[int, Between(LEASE_TTL_MIN_MS, LEASE_TTL_MAX_MS)]
 Terms = tuple[int, int, str]

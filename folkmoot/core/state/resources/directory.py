@@ -31,7 +31,13 @@ from folkmoot.core.errors import (
     LimitExceeded,
     PermissionDenied,
 )
-from folkmoot.core.protocol.client_frames import DIRECTORY, TOGETHER_MAX, hash_secret
+from folkmoot.core.protocol.client_frames import (
+    DIRECTORY,
+    OFFERED_MAX,
+    OFFERED_MAX_MS,
+    TOGETHER_MAX,
+    hash_secret,
+)
 from folkmoot.core.protocol.codec_record import check_codec_name
 from folkmoot.core.protocol.confirmation import CONFIRMATION_LEVEL
 from folkmoot.core.protocol.levels import Shapes
@@ -83,10 +89,6 @@ FREEING_MAX = 1000
 
 Opening a resource takes space, so even a `@frees` command is refused if it would exceed this.
 """
-OFFERED_MAX = 1000
-"""The most resources that a session can list in a handover offer."""
-OFFERED_MAX_MS = 600_000
-"""The longest time that a session can request for a handover."""
 AHEAD_MAX = 100_000
 """The most log entries for which a machine's `stays_until` can postpone an explicit `delete`.
 
