@@ -21,10 +21,10 @@ and the advertised ones may never respond. During failover, the step timeout the
 double, and one silent advertised address postpones all that have never served this client.
 
 Servers also name the leader, and a client with `prefer_leader` moves there, after a random delay if
-the leader has changed. The hint may be stale, or the leader unreachable or full, so the client
-avoids a leader after a failed attempt, for twice as long each time. A server that names a leader
-and then does not respond may be lagging, and so may the other followers. That leader is tried next,
-even without `prefer_leader`.
+the leader has changed or many clients use TLS. The hint may be stale, or the leader unreachable or
+full, so the client avoids a leader after a failed attempt, for twice as long each time. A server
+that names a leader and then does not respond may be lagging, and so may the other followers. That
+leader is tried next, even without `prefer_leader`.
 
 Many delays grow with the *herd*: the clients that would reconnect together after a server fails.
 """

@@ -29,7 +29,8 @@ too expensive to race: once one begins, the trials that are still dialing end, a
 only if the handshake takes longer than `Addresses.handshake_s`.
 
 If the current connection has not received WELCOME, the first trial that does replaces it at once.
-If the current connection is lost, the most advanced trial replaces it.
+If the current connection is lost, the standby or the most advanced trial replaces it.
+docs/internals/sessions.md has all rules of server selection in one table.
 """
 
 from __future__ import annotations

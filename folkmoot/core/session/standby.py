@@ -3,8 +3,9 @@
 Pure: no I/O, no clock, no randomness. Driven by `core/session/connector.py`.
 
 Hundreds of simultaneous handshakes can take longer than a session's timeout. If a cluster has many
-TLS clients, each therefore connects to a second server in advance. A standby connection has no
-session, so a server at its connection limit evicts it first.
+TLS clients, each therefore connects to a second server in advance. Usually that is the server which
+it has left for the leader. A standby connection has no session, so a server at its connection limit
+evicts it first.
 """
 
 from __future__ import annotations
