@@ -33,6 +33,7 @@ from folkmoot.core.storage.backups.live_copy import current_manifest
 from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.log.segment import Segment
+from folkmoot.core.storage.recovery import check_has_no_data
 from folkmoot.core.storage.snapshots.snapshot_file import read_header
 from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from folkmoot.node import check_plain_text
@@ -154,6 +155,8 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
     found = None
     if layout.is_data_directory(directory):
         found = current_manifest(DirectoryFiles(directory)).identity
+    elif directory.is_dir():
+        check_has_no_data(DirectoryFiles(directory))
     if found is None or found.is_blank:
         if not config.join.addresses:
             if status.get("cluster_id"):

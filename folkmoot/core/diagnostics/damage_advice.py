@@ -14,7 +14,9 @@ MEMBER_REMEDY = f"The other members have the data: stop this server. {REJOIN}."
 SOLE_REMEDY = (
     "Keep the server running, because it has the only complete copy of the data. Run `folkmoot "
     "snapshot save FILE` or, if that fails, `folkmoot export --all -o FILE`. Then stop the server "
-    "and all its clients, and restore or import FILE into a new directory."
+    "and all its clients, and restore the latest backup into a new directory, passing the old one "
+    "with --after. If you had to export, then run `folkmoot import FILE --replace`. An export "
+    "alone lacks queues and access rules, and fencing tokens would start again."
 )
 _AT_STOP = (
     "Commands cannot reach an embedded node, so close that instead: unless a file was overwritten, "

@@ -157,7 +157,7 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
 
 def _create(files: Files, config: StorageConfig, identity: Identity | None) -> None:
     """Initialize a directory. The manifest is written last, and marks it as complete."""
-    _check_has_no_data(files)
+    check_has_no_data(files)
     if identity is None:
         where = files.describe("")
         raise StorageError(f"{where} holds no log yet: an identity is needed to make one")
@@ -178,7 +178,7 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     manifest.replace_manifest(files, made)
 
 
-def _check_has_no_data(files: Files) -> None:
+def check_has_no_data(files: Files) -> None:
     """Raise StorageCorrupt if a directory without a manifest has a term, vote or records.
 
     Only the remains of an interrupted initialization may be overwritten.
@@ -213,7 +213,7 @@ def is_unused(files: Files) -> bool:
     or snapshot. Raises StorageCorrupt if it has data, but has lost its manifest.
     """
     if layout.MANIFEST not in files.list():
-        _check_has_no_data(files)
+        check_has_no_data(files)
         return True
     found = manifest.load_manifest(files)
     if found.identity.is_blank:

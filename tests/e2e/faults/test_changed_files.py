@@ -190,6 +190,7 @@ def test_only_an_identical_copy_may_replace_a_file_before_its_first_write(files,
     [
         "",
         "log verify data",
+        "doctor --config server.toml --timeout 0.2",
         "snapshot save saved.fm --data data",
         "ls --url shared://./data",
     ],
@@ -206,6 +207,9 @@ def test_a_missing_manifest_is_repaired_by_the_command_in_the_error(command):
 
     with folkmoot.sync.open("./data") as cluster:
         cluster.counter("n").add()
+    peer, client = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = f'data_dir = "data"\npeer_address = "{peer}"\nclient_address = "{client}"'
+    Path("server.toml").write_text(settings)
     flip(new := Path("data/MANIFEST").rename("data/MANIFEST.new"), 30)
     assert "`mv " not in failure()
     flip(new, 30)

@@ -479,8 +479,9 @@ def test_erasing_never_makes_the_disk_low(has_other_backup):
     world = with_deleted_values(reserve_bytes=1 << 16)
     member = world.leader
     if has_other_backup:
+        member.desk.store.keep_past(is_wanted=False)
         Operator(world, member).begin(member.replica.multiplexer.index)
-    member.files.capacity_bytes = member.files._used_bytes() + 100_000
+    member.files.capacity_bytes = member.files._used_bytes() + 95_000
     assert erased(world) != has_other_backup
     world.run(2.0)
     assert not member.events(ReserveChanged)
