@@ -131,7 +131,7 @@ SCOPES = QUICK_SCOPES | {
         candidates=[{1}, {2}], starts_led=True, window=2, writes=2, reaches={"truncation"}
     ),
     "slow-failover": Scope(
-        candidates=[{1}, {2}], slow_disks=(1, 3), crashes=1, reaches={"truncation"}
+        candidates=[{1}, {2}], slow_disks=(2,), crashes=1, reaches={"truncation"}
     ),
     "read-failover": Scope(
         candidates=[{1}, {2}],
