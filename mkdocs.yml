@@ -167,6 +167,7 @@ nav:
       - contributing.md
       - architecture.md
       - internals/evidence.md
+      - internals/guarantee-tests.md
       - Internals:
           - internals/raft.md
           - internals/members.md
@@ -183,6 +184,7 @@ nav:
           - internals/comparison-sources.md
           - internals/adding.md
           - internals/simulation.md
+          - internals/model-checking.md
           - internals/programs.md
           - internals/faults.md
           - internals/history.md

@@ -87,6 +87,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     "disks": _simulated,
     "leases": _simulated,
     "one-host": lambda table: f"{table['seeds']} seeds, {table['crashes']} crashes",
+    "model": lambda table: f"{len(table.rows)} scopes, {table.total('states')} states",
     "programs": _programs,
     "blocking": _programs,
     "applications": lambda table: f"{table['seeds']} runs, {table['faults']} faults",

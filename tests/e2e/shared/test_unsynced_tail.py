@@ -92,7 +92,7 @@ def test_a_grant_survives_a_killed_server(shared):
         assert holder.stdout.readline() == "held\n"
 
 
-def test_no_opener_serves_without_the_tail_until_its_holder_is_gone(shared):
+def test_no_server_starts_without_a_lost_grant_while_its_holder_runs(shared):
     holder, token = kill_server_under_a_holder(shared, loses_tail=True)
     shutil.rmtree(shared.layout.path)
     for url in shared.url, str(shared.path):

@@ -88,7 +88,7 @@ _restore_session = vars(Session)["restore"].__func__
 @plants(
     Session,
     "restore",
-    test="test_bug_e11_a_command_whose_entry_was_cleaned_is_answered_when_it_comes_again",
+    test="test_bug_e11_duplicate_detection_survives_compaction",
 )
 def answers_not_restored(
     cls: type[Session], data: list[Any], resources: Any, shared: Any
@@ -111,9 +111,7 @@ def sequence_not_restored(cls: type[Session], *arguments: Any) -> Session:
     return session
 
 
-@plants(
-    PendingEvents, "restore", test="test_bug_e12_events_of_cleaned_entries_wait_for_their_client"
-)
+@plants(PendingEvents, "restore", test="test_bug_e12_undelivered_events_survive_compaction")
 def events_not_restored(self: PendingEvents, data: Any, shared: Any) -> None:
     """A session forgets over a restore what it had not received yet."""
 
@@ -174,7 +172,7 @@ def no_log_kept_for_slow_followers(
 @plants(
     LeaderState,
     "reachable_match",
-    test="test_bug_e10_a_member_that_is_away_for_a_day_does_not_hold_the_log",
+    test="test_bug_e10_an_offline_member_does_not_prevent_trimming_the_log",
     hidden=Hidden.ONLY_SLOWER,
 )
 def log_kept_for_a_dead_member(self: LeaderState, now: float) -> int | None:

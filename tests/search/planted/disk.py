@@ -55,7 +55,7 @@ def entries_written_before_their_term(self: LogStore, writes: Sequence[Write]) -
 @plants(
     recovery,
     "highest_claim",
-    test="test_bug_f1_the_same_damage_is_cut_above_every_mark_and_refused_below_one",
+    test="test_bug_f1_damage_is_refused_if_a_later_mark_shows_that_it_was_synced",
     hidden=Hidden.NOT_PROVOKED,
 )
 def all_damage_taken_for_a_torn_tail(tail: bytes, tag: int) -> tuple[int, int]:
@@ -65,7 +65,7 @@ def all_damage_taken_for_a_torn_tail(tail: bytes, tag: int) -> tuple[int, int]:
 _sync_active = SegmentedLog._sync_active
 
 
-@plants(SegmentedLog, "_sync_active", test="test_bug_f2_a_failure_is_never_retried")
+@plants(SegmentedLog, "_sync_active", test="test_bug_f2_a_failed_write_or_sync_is_never_retried")
 def failed_sync_tried_again(self: SegmentedLog) -> None:
     try:
         _sync_active(self)
@@ -82,7 +82,7 @@ def name_of_a_new_segment_not_synced(files: Files, new: Segment, *, allocated: b
 _load_active = recovery._load_active
 
 
-@plants(recovery, "_load_active", test="test_bug_f4_a_record_behind_a_cut_one_never_comes_back")
+@plants(recovery, "_load_active", test="test_bug_f4_records_after_a_torn_write_never_reappear")
 def torn_tail_left_in_the_file(files: Files, *arguments: Any) -> Any:
     """Its stale records are read again once a new one joins up with them."""
     write = files.write

@@ -178,7 +178,9 @@ def machines_not_told_of_a_sessions_end(*_: Any) -> None:
     return None
 
 
-@plants(Traffic, "take_reads", test="test_bug_c10_at_least_is_never_below_what_was_seen")
+@plants(
+    Traffic, "take_reads", test="test_bug_c10_a_read_asks_for_at_least_the_latest_revision_seen"
+)
 def reads_forget_what_the_client_has_seen(self: Traffic) -> list[bytes]:
     return self.reads.take_frames(self.pipeline.sent, self.pipeline.last_sequence, 0)
 

@@ -195,7 +195,7 @@ def installed_before_its_names_are_durable(self: Compaction) -> Iterator[int]:
 @plants(
     Compaction,
     "abandon",
-    test="test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_is_right",
+    test="test_bug_e13_an_interrupted_compaction_leaves_no_files_and_can_be_repeated",
 )
 def interrupted_compaction_leaves_its_files(self: Compaction) -> None:
     return None

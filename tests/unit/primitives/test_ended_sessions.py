@@ -18,7 +18,7 @@ def log() -> Log:
     return Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
 
 
-def test_a_party_whose_session_has_ended_lets_nobody_in(
+def test_a_barrier_does_not_count_a_party_whose_session_has_ended(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces a barrier for two that opened for one: it had not heard of the end yet."""

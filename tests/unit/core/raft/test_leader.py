@@ -75,7 +75,7 @@ def test_only_a_follower_behind_the_log_needs_the_snapshot() -> None:
     assert not Single().raft.needs_snapshot(THIRD)
 
 
-def test_a_shorter_log_means_lost_data_only_in_a_later_round() -> None:
+def test_a_follower_that_later_reports_a_shorter_log_is_refused() -> None:
     core = leading()
     core.propose()
     wait_with_quorum(core, 1)

@@ -16,7 +16,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.session_expiry import GRACE_MAX_S, SessionExpiry
-from folkmoot.core.state.sessions import encode_keep_alive
+from folkmoot.core.state.sessions import encode_keep_alive, encode_open
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 
@@ -133,6 +133,18 @@ def test_a_leader_whose_disk_took_long_has_stood_still() -> None:
     replica.settle(now + 3.0)
     replica.turn(now + 3.001)
     assert replica.counts.stalls == stalls + 1
+
+
+def test_a_stalled_leader_expires_no_session_until_it_could_have_been_renewed():
+    """A sole server still leads after a stall, so no election restarts the timeouts."""
+    world = Members(1).with_leader()
+    world.propose(encode_open(b"secret", 1000, "client"))
+    sessions = world.leader.replica.multiplexer.sessions
+    world.now += 3.0
+    world.run(2.0)
+    assert len(sessions) == 1
+    world.run(2.0)
+    assert len(sessions) == 0
 
 
 def test_a_server_that_was_suspended_grants_its_sessions_a_few_seconds() -> None:

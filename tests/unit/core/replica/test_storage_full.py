@@ -357,3 +357,17 @@ def test_entries_that_are_still_to_be_applied_count_as_if_each_made_a_lock() -> 
     world, member = one_server(0, 10 << 20)
     member.replica.space.admit_proposal(10, 1, 1000, world.now + 0.5)
     assert member.replica.space.measure_at == world.now + 0.5 + MEASURE_S
+
+
+def test_low_memory_rejects_writes_but_allows_deletes():
+    world, member = one_server()
+    client = Client(world)
+    client.send(client.commands([["m", "map", 1, {}], "set", ["a", b"1"]]))
+    world.until(lambda: client.answered == 1)
+    resource = client.answers[1][0]
+    measure(member, memory_bytes=900)
+    client.send(client.commands([resource, "set", ["b", b"2"]], [resource, "delete", ["a"]]))
+    world.until(lambda: client.answered == 3)
+    errors = [error for *_, errors in client.heard(FrameType.RESULTS) for error in errors or ()]
+    assert [error[:2] for error in errors] == [[0, "storage_full"]]
+    assert member.replica.multiplexer.query(0, [resource, "size", []]) == 0

@@ -873,7 +873,7 @@ def test_withdrawn_commands_do_not_keep_a_sequential_read_waiting() -> None:
     assert len(client.frames(FrameType.READ)) == 1
 
 
-def test_bug_c10_at_least_is_never_below_what_was_seen() -> None:
+def test_bug_c10_a_read_asks_for_at_least_the_latest_revision_seen() -> None:
     client = Driver().ready()
     client.lose()
     client.reconnect(sequence=0)

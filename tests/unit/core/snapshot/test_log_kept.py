@@ -52,7 +52,7 @@ def test_bug_e9_a_key_that_was_deleted_does_not_come_back_on_a_member_that_was_c
     assert "stays" in machine.things  # type: ignore[attr-defined]
 
 
-def test_bug_e10_a_member_that_is_away_for_a_day_does_not_hold_the_log() -> None:
+def test_bug_e10_an_offline_member_does_not_prevent_trimming_the_log() -> None:
     """Bugs E10: and it comes back by the snapshot."""
     world = Members(
         storage=attrs.evolve(STORAGE, log_keep_bytes=10_000, log_keep_bytes_max=50_000)

@@ -30,7 +30,7 @@ def test_bug_e11_the_next_command_of_a_cleaned_session_is_taken_and_counted_once
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_bug_e11_a_command_whose_entry_was_cleaned_is_answered_when_it_comes_again() -> None:
+def test_bug_e11_duplicate_detection_survives_compaction() -> None:
     log, client, resource = session_of_cleaned_commands()
     again = client.send([resource, "add", [4]], [resource, "add", [5]], first=5)
     assert [value for results in again for value in results.values] == [10, 15]
@@ -39,7 +39,7 @@ def test_bug_e11_a_command_whose_entry_was_cleaned_is_answered_when_it_comes_aga
     assert log.query(resource, "get") == 15, "it was done again"
 
 
-def test_bug_e12_events_of_cleaned_entries_wait_for_their_client() -> None:
+def test_bug_e12_undelivered_events_survive_compaction() -> None:
     log = Log()
     watcher, writer = log.client("watcher"), log.client("writer")
     resource = watcher.open("sum")

@@ -109,7 +109,7 @@ def test_bug_h6_a_session_that_does_not_read_is_cut_and_nobody_else_is_slowed() 
     assert watcher.kinds() == ["resync", "added"], "it may subscribe again"
 
 
-def test_a_cut_keeps_grants_and_names_every_resource_that_lost_something() -> None:
+def test_an_overflow_keeps_grants_and_resyncs_each_affected_resource() -> None:
     watcher, writer, resource = watcher_and_writer()
     other = watcher.open("other")
     watcher.do(other, "watch")

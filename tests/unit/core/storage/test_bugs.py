@@ -52,7 +52,7 @@ def test_bug_b7_truncation_lowers_the_durable_mark_that_is_written() -> None:
     assert Log(files).all() == batches(1, 5) + batches(6, 7, 2)
 
 
-def test_bug_f1_the_same_damage_is_cut_above_every_mark_and_refused_below_one() -> None:
+def test_bug_f1_damage_is_refused_if_a_later_mark_shows_that_it_was_synced() -> None:
     files = MemoryFiles()
     log = Log(files)
     log.commit(batches(1, 3), term=1)
@@ -88,7 +88,7 @@ def test_bug_f1_a_mark_vouches_for_the_last_record_when_nothing_follows() -> Non
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-def test_bug_f2_a_failure_is_never_retried(operation: str) -> None:
+def test_bug_f2_a_failed_write_or_sync_is_never_retried(operation: str) -> None:
     files = MemoryFiles()
     log = Log(files)
     log.commit(batches(1, 3), term=1)
@@ -161,7 +161,7 @@ def test_bug_f4_stale_records_of_another_segment_are_not_read() -> None:
     assert log.store.recovered.torn_tail is not None
 
 
-def test_bug_f4_a_record_behind_a_cut_one_never_comes_back() -> None:
+def test_bug_f4_records_after_a_torn_write_never_reappear() -> None:
     """The same batch at the same place again: what was cut behind it would fit in the chain."""
     files = MemoryFiles()
     log = Log(files)

@@ -258,7 +258,7 @@ def test_bug_e8_a_log_behind_a_snapshot_begins_with_the_next_index() -> None:
         store.write([Write(1001, batches=[hole])])
 
 
-def test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_is_right() -> None:
+def test_bug_e13_an_interrupted_compaction_leaves_no_files_and_can_be_repeated() -> None:
     """Twice in a row; what was frozen for them goes into the next."""
     for stop in itertools.count(1):
         compactor = begun(1, keys=40)

@@ -87,7 +87,7 @@ async def test_time_without_a_leader_counts_towards_expires_at(simulation, clust
 
 
 @simulated
-async def test_expiry_follows_clock_jumps(simulation, cluster):
+async def test_a_wall_clock_jump_affects_expires_at_but_no_ttl(simulation, cluster):
     codes = cluster.map("m")
     await codes.set("wall", 1, expires_at=now(simulation) + 600)
     await codes.set("ttl", 1, ttl=600)

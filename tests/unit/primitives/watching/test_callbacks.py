@@ -18,7 +18,7 @@ def test_every_watchable_primitive_has_on_change(api):
     assert [one for one in watchable if not hasattr(one, "on_change")] == []
 
 
-async def test_calls_are_ordered_and_survive_errors(cluster, caplog):
+async def test_callbacks_run_in_order_and_continue_after_an_exception(cluster, caplog):
     table, seen = cluster.map("m"), []
 
     async def copy(change):

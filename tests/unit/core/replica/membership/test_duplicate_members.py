@@ -12,7 +12,7 @@ MEMBER = NodeId(2)
 FIRST, COPY, LATER = 1.0, 2.0, 3.0
 
 
-def test_the_second_of_two_is_refused_once_both_were_heard_twice() -> None:
+def test_a_second_process_with_a_members_id_is_refused() -> None:
     duplicates = DuplicateDetector()
     for process in (FIRST, COPY, FIRST):
         duplicates.connected(MEMBER, process)
