@@ -82,7 +82,7 @@ def test_deleted_data_is_erased(server, source):
     assert sum('"ttl"' in line for line in exported) == len(LIVE) + 1
 
 
-def test_what_an_earlier_release_kept_is_erased_or_reported(server, monkeypatch):
+def test_deleted_data_that_an_earlier_release_kept_is_erased_or_reported(server, monkeypatch):
     cluster, url, stop = server
     with monkeypatch.context() as patch:
         patch.setattr(_map_compaction, "_blanked", lambda values, _: values)
