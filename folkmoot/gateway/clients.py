@@ -20,7 +20,6 @@ from folkmoot.gateway.problems import (
     disconnected,
     draining,
     overloaded,
-    problem_of,
     unauthorized,
 )
 from folkmoot.gateway.quota import Quota
@@ -281,5 +280,6 @@ async def _wait_for_session(cluster: folkmoot.Cluster, timeout_s: float) -> None
 
 
 def _refused(error: folkmoot.FolkmootError) -> Problem:
-    is_denied = isinstance(error, folkmoot.PermissionDenied)
-    return unauthorized(_REJECTED) if is_denied else problem_of(error)
+    if isinstance(error, folkmoot.PermissionDenied):
+        return unauthorized(_REJECTED)
+    return Problem(429, error.code, str(error), retry_after=REFUSED_S)

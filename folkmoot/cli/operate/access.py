@@ -494,7 +494,8 @@ def revoke(options: Options, which: str) -> int:
         # Send only an ID or name that the cluster has listed. Anything else may be a secret.
         listed = (await directory.ask("show_policy"))["tokens"]
         known = {word for number, who, _ in listed for word in (number, who)}
-        meanings = which, _identity(which), token_id(hash_secret(which.strip().encode()))
+        pasted = which.strip().rpartition(" ")[2]  # it may be a whole Authorization header
+        meanings = which, _identity(which), token_id(hash_secret(pasted.encode()))
         meant = next((one for one in meanings if one in known), None)
         gone = await directory.do("revoke_tokens", meant) if meant else []
         if not gone:

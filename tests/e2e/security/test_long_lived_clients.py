@@ -161,7 +161,14 @@ def test_a_token_in_the_wrong_place_is_never_printed_or_stored(site, monkeypatch
             results.append(cli("ls", None))
             assert secret[:16] not in str(cli("config show", None))
     assert not [one for one in results if not one.code or secret[:16] in one.out + one.err]
-    assert secret[:16] not in site.run(f"token revoke {token}")
+    with (
+        folkmoot.sync.open(
+            config=ClientConfig(name=token, tls=TlsConfig(directory=site.root))
+        ) as named,
+        named.lock("l"),
+    ):
+        assert "here:(hidden)" in site.run("locks")
+    assert secret[:16] not in site.run(f"token revoke 'Bearer {token}'")
     assert site.run("token ls").split()[::3] == [hash_secret(kept.encode()).hex()[:12]]
     files = [one for one in site.directory.rglob("*") if one.is_file()]
     assert not [one for one in files if secret.encode() in one.read_bytes()]

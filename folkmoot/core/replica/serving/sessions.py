@@ -9,7 +9,7 @@ import hmac
 from collections.abc import Callable
 
 from folkmoot.core.diagnostics.audit import DENIED
-from folkmoot.core.errors import PermissionDenied, RemoteProtocolError, Unavailable
+from folkmoot.core.errors import PermissionDenied, RemoteProtocolError, Unavailable, without_secrets
 from folkmoot.core.protocol.client_frames import (
     NO_TIMEOUT_MS,
     PROBE,
@@ -104,6 +104,9 @@ class ClientSessions:
         self._opening[secret_hash] = connection
         timeout_ms = min(max(timeout_ms, low), high)
         proved = connection.identity, connection.token_hash
+        tokens = self._access_control.policy.tokens
+        if any(hash_secret(word.encode()) in tokens for word in name.split() if ":" in word):
+            name = without_secrets(name)
         group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved, witness)
         self._outstanding.add_open(secret_hash, group)
 
