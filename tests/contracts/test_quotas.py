@@ -9,6 +9,7 @@ import folkmoot
 from folkmoot.core.protocol.client_frames import hash_secret
 from folkmoot.core.replica.serving.handshake import ClientHandshake
 from folkmoot.core.session.renewal import Credential
+from folkmoot.primitives.maps.map_entries import send_all
 from folkmoot.testing import simulate
 
 
@@ -161,6 +162,17 @@ def test_a_rate_quota_slows_long_running_work_and_never_ends_it(run, work):
         began = site.sim.time
         assert await work(site, shop)
         assert site.sim.time - began > 7
+
+    run(story)
+
+
+def test_an_import_leaves_no_long_debt_to_its_identity(run):
+    async def story(site, shop):
+        await site.admin("set_quota", "client/shop", {"rate": 20})
+        writes = [("set", str(key), b"") for key in range(200)]
+        await send_all(shop.client.resource("m", "map"), writes, None)
+        await asyncio.sleep(3)
+        assert len(await shop.map("m").keys()) == 200
 
     run(story)
 

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 _BATCH_KEYS_MAX = 500
+_FIRST_BURST = 16
 _IN_FLIGHT_MAX = 128
 
 
@@ -67,22 +68,27 @@ async def write_entries(
 async def send_all(
     resource: ResourceHandle, commands: Sequence[tuple[Any, ...]], timeout: Duration | None
 ) -> list[Any]:
-    """Send (operation, *arguments) tuples at once, and return their results.
+    """Send (operation, *arguments) tuples in growing bursts, and return their results.
+
+    A rate quota accepts any burst, and then refuses the whole identity until it is paid for. The
+    bursts therefore start small, and again after each refusal.
 
     Commands that a rate quota refuses are sent again. So are later ones that were rejected, because
     they may have needed a refused one, as a tree's node needs its parent.
     """
     results: dict[int, Any] = {}
-    retry = QuotaRetry(resource.client)
+    retry, burst = QuotaRetry(resource.client), _FIRST_BURST
     while len(results) < len(commands):
-        calls = {at: resource.send(*one) for at, one in enumerate(commands) if at not in results}
-        refusal = None
+        pending = (at for at in range(len(commands)) if at not in results)
+        calls = {at: resource.send(*commands[at]) for at in islice(pending, burst)}
+        refusal, burst = None, 2 * burst
         for at, call in calls.items():
             try:
                 results[at] = await call.wait(timeout)
             except CommandError as error:
                 refusal = refusal or error
         if refusal is not None:
+            burst = _FIRST_BURST
             await retry.after(refusal)
     return [results[at] for at in range(len(commands))]
 
