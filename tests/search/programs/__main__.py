@@ -102,6 +102,7 @@ def _run_many(first: int, count: int | None, seconds: float, suite: Suite) -> in
         "bodies begun while a lost holder left nested blocks": f"{counts['unwinding']:,}",
         "final writes during a close or hand-over": f"{counts['final writes']:,}",
         'errors checked for a false `applied == "no"`': f"{counts['denials']:,}",
+        "losses and deletions exempt from that check": f"{counts['exempt denials']:,}",
         "faults": f"{sum(counts[name] for name in suite.faults):,}",
         "never happened": ", ".join(never) or "nothing",
         "CPU time a seed": f"{time.process_time() / max(counts['seeds'], 1):.2f} s",

@@ -36,9 +36,13 @@ def recording(commands):
 def check_applied(world, step, error, commands):
     """Look for a command of the failed call that was sent, with no answer to it or to a later one.
 
-    A loss is exempt, because it can replace the error of a call inside the block.
+    A loss is exempt, because it can replace the error of a call inside the block. So is a
+    deletion, after which no effect remains.
     """
-    if getattr(error, "applied", None) != "no" or isinstance(error, LOSSES):
+    if getattr(error, "applied", None) != "no":
+        return
+    if isinstance(error, (*LOSSES, folkmoot.ResourceDeleted)):
+        world.counts["exempt denials"] += 1
         return
     world.counts["denials"] += 1
     for name, call, may_last in reversed(commands):
