@@ -327,6 +327,9 @@ class _LeaseCall(Call[Any]):
         self._lease, self._sent_at = lease, lease.client.now()
         self._revocations = lease.revocations
 
+    def describe(self) -> str:
+        return f"lease {self._lease.number}"
+
     def finished(self) -> None:
         if isinstance(self.error, LeaseLost):
             self._lease.end(Ending(EXPIRED, self.index))

@@ -4,7 +4,6 @@ Each request and reply of each writing call is lost in turn (`cell.py`). `THOROU
 cell.
 """
 
-import gc
 import inspect
 import re
 from collections import Counter
@@ -71,9 +70,7 @@ CASES = [
 @pytest.mark.parametrize(("row", "fault"), rotating_cells(CASES, 37))
 def test_a_caller_is_told_only_what_the_cluster_confirmed(row, fault, tally):
     failures = []
-    for position, cell in enumerate(cells_of(row, fault)):
-        if position:
-            gc.freeze()  # skips the full collection before a simulation, which then unfreezes
+    for cell in cells_of(row, fault):
         trial = try_cell(row, cell)
         reasons = {problem: exemption(trial, problem) for problem in trial.problems}
         tally.update(["cells", *{f"exempt: {one}" for one in reasons.values() if one}])
