@@ -469,7 +469,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         key: str,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         if_version: int | None = None,
         if_value: V | _Unset = _UNSET,
         **options: Unpack[WriteOptions],
@@ -3003,7 +3003,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         value: V,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove a pair's expiry without notifying watchers.
@@ -4018,7 +4018,7 @@ class Set(Watchable, Proxy[_set.Set]):
         element: str,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove an element's expiry without notifying watchers.

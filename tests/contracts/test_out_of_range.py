@@ -11,10 +11,12 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 NAMES = {"BIG": 2**63 - 1, "HUGE": 2**70, "LONG": "x" * 5000}
 
 CASES = {
-    "c.lock('r', lock_delay=86401)": "lock_delay=86401: it must lie between 0 and 86,400 seconds",
+    "c.lock('r', lock_delay=86401)": "lock_delay=86401: expected 0 to 86,400 seconds",
     "await c.lock('r').configure(lock_delay=86401)": "lock_delay=86401: ",
-    "c.topic('r', age=86400 * 4000)": "age=345600000: it must lie between 0.001 and 315,360,000 s",
+    "c.topic('r', age=86400 * 4000)": "age=345600000: expected 0.001 to 315,360,000 s",
     "await c.topic('r').configure(age=0)": "age=0: ",
+    "c.topic('r', age=-2)": "age=-2: expected 0.001 to 315,360,000 seconds",
+    "await c.lease(-2)": "ttl=-2: a lease lasts from 0.1 to",
     "c.counter('r', bounds=(0, HUGE))": "bounds=(0, ",
     "c.rate_limiter('r', rate=1e-8, per=3600)": "rate=1e-08, per=3600: ",
     "await c.lock('r').break_lock(token=HUGE)": "token=",

@@ -120,7 +120,7 @@ def test_without_a_server_the_wait_ends_after_two_seconds_or_the_timeout(timeout
 
 
 @pytest.mark.parametrize("scheme", ["", pytest.param("shared://", marks=pytest.mark.slow)])
-def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_path):
+def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_path, caplog):
     old, new, backup = (tmp_path / name for name in ("old", "new", "backup"))
     with folkmoot.sync.open(old) as cluster:
         cluster.counter("n").add()
@@ -132,6 +132,7 @@ def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_pat
         cluster.wait_ready()
         cluster.map("r").set(K, 3 * V)
         assert cluster.map("r").get(K) == 3 * V
+    assert "is ignored" not in caplog.text
 
 
 def test_a_blocking_clients_first_call_has_the_clusters_limits(monkeypatch):

@@ -66,7 +66,7 @@ CASES = [
      "c.schedule('s', every=60, timezone=x)", "UTC", "Europe/Oslo"),
     ("touch", "primitives/map: ttl=None", "await c.map('m').touch('k', *x)", [None], []),
     ("touch", "primitives/map: ttl=None", "await c.set('s').touch('k', **x)",
-     {"expires_at": 4e9}, {}),
+     {"expires_at": None}, {}),
     ("touch", "primitives/map: ttl=None", "await c.multi_map('m').touch('k', 1, *x)", [5], []),
     ("url", "limits: count_downtime",
      "open(x, count_downtime=True)", "shared://./d", "folkmoot://127.0.0.1:1"),

@@ -16,4 +16,7 @@ def how_to_change(limit: str) -> str:
 
 def size_allowed(limit: str, bytes_max: int) -> str:
     """Return the end of the message for a name, key or value that has too many bytes."""
-    return f"{bytes_max} are allowed ({limit}), so use a smaller one; {how_to_change(limit)}"
+    text = f"{bytes_max} are allowed ({limit}), so use a smaller one; {how_to_change(limit)}"
+    if limit == "value_bytes_max":
+        text += " (above 1 MB, also pass a larger `--set limits.frame_bytes_max=M`)"
+    return text

@@ -28,7 +28,7 @@ import attrs
 from anyio.abc import TaskStatus
 
 from folkmoot.core.cancellation.shelter import shelter_task
-from folkmoot.core.config import Member, NodeConfig, replicated_limits
+from folkmoot.core.config import LimitsConfig, Member, NodeConfig, replicated_limits
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.diagnostics.trace import TraceEvent
@@ -435,6 +435,8 @@ class Server:
             )
         stored_limits = replicated_limits(self.replica.config.limits)
         for name, (given_value, value) in differing(self.config.limits, stored_limits).items():
+            if self.config.is_embedded and given_value == getattr(LimitsConfig(), name):
+                continue  # a path or `shared://` URL has no settings
             log.warning(
                 "limits.%s = %d is ignored: this cluster was created with %d; %s",
                 *(name, given_value, value, how_to_change(name)),

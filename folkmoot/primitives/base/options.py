@@ -122,6 +122,7 @@ def _unix_ms(expires_at: object) -> int:
     if not least_s <= unix_s <= _UNIX_MAX_S:
         raise UsageError(
             f"expires_at={expires_at!r}: expected a Unix time in seconds (at least "
-            f"{EXPIRES_AT_MIN_S:,}) or an aware datetime; for a duration, use ttl="
+            f"{EXPIRES_AT_MIN_S:,}, at most {_UNIX_MAX_S:,}) or an aware datetime; for a "
+            "duration, use ttl="
         )
     return round(unix_s * 1000)

@@ -22,12 +22,13 @@ class _ConfigureCall(Call[dict[str, int]]):
 
 def milliseconds(duration: Duration, name: str, least_ms: int, most_ms: int) -> int:
     """Convert a setting to its machine's unit. Raises ConfigError in the caller's unit."""
-    duration_ms = round(seconds(duration, name) * 1000)
+    expected = f"{name}={duration!r}: expected {least_ms / 1000:g} to {most_ms // 1000:,} seconds"
+    try:
+        duration_ms = round(seconds(duration) * 1000)
+    except UsageError:
+        raise UsageError(f"{expected}, as a number or a timedelta") from None
     if not least_ms <= duration_ms <= most_ms:
-        raise ConfigError(
-            f"{name}={duration!r}: it must lie between {least_ms / 1000:g} and "
-            f"{most_ms // 1000:,} seconds"
-        )
+        raise ConfigError(expected)
     return duration_ms
 
 

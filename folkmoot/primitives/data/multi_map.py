@@ -101,7 +101,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         value: V,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove a pair's expiry without notifying watchers.

@@ -97,7 +97,7 @@ class Set(Mapped[bytes], Watchable):
         element: str,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove an element's expiry without notifying watchers.

@@ -458,7 +458,10 @@ def _parse(lease_id: object) -> tuple[int, bytes]:
 
 
 def _ttl_ms(ttl: Duration) -> int:
-    ttl_ms = seconds(ttl, "ttl") * 1000
+    try:
+        ttl_ms = seconds(ttl) * 1000
+    except UsageError:  # its message would state a wider range
+        ttl_ms = 0
     if not LEASE_TTL_MIN_MS <= ttl_ms <= LEASE_TTL_MAX_MS:
         raise UsageError(
             f"ttl={ttl!r}: a lease lasts from {LEASE_TTL_MIN_MS / 1000} to "

@@ -27,7 +27,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from enum import Enum
 from itertools import repeat
-from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 import anyio
 
@@ -562,7 +562,7 @@ class Map(Proxy, Watchable, Generic[V]):
         key: str,
         ttl: Duration | None = OMITTED,
         *,
-        expires_at: Timestamp | None = None,
+        expires_at: Timestamp | None = OMITTED,
         if_version: int | None = None,
         if_value: V | _Unset = _UNSET,
         **options: Unpack[WriteOptions],
@@ -584,8 +584,9 @@ class Map(Proxy, Watchable, Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
-        key, ttl_ms = self._key(key), time_to_live(None if ttl is OMITTED else ttl, expires_at)
-        if ttl is OMITTED and expires_at is None:
+        expiry: list[Any] = [None if one is OMITTED else one for one in (ttl, expires_at)]
+        key, ttl_ms = self._key(key), time_to_live(*expiry)
+        if ttl is OMITTED and expires_at is OMITTED:
             report_unapplied("touch", caller_line())
         if if_version is None and if_value is _UNSET:
             return await self._try(MapMachine.touch, key, ttl_ms, **options)
@@ -722,7 +723,6 @@ class Map(Proxy, Watchable, Generic[V]):
     async def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
     @overload
     async def get(self, key: str, default: D, **options: Unpack[ReadOptions]) -> V | D: ...
-    @checks_sizes
     async def get(self, key: str, default: object = None, **options: Unpack[ReadOptions]) -> object:
         """Return a key's value, or `default` if the key is absent.
 
@@ -734,8 +734,18 @@ class Map(Proxy, Watchable, Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
-        data, _ = await self._read(MapMachine.get, self._key(key), **options)
+        try:
+            read = self._read(MapMachine.get, self._key(key), **options)
+        except TooLarge:  # decorating this method itself would slow concurrent reads by 6%
+            read = self._read_long_key(key, **options)
+        data, _ = await read
         return default if data is None else self._values.decode(key, data)
+
+    @checks_sizes
+    async def _read_long_key(
+        self, key: str, **options: Unpack[ReadOptions]
+    ) -> tuple[bytes | None, int]:
+        return await self._read(MapMachine.get, self._key(key), **options)
 
     @checks_sizes
     async def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from folkmoot.primitives.values.typed_fields import ABSENT
@@ -44,19 +45,22 @@ class Aliases:
             if one.get("type") in _UNIONS
         ]
 
-    def rename(self, data: Any) -> None:
-        """Give each absent field the value that is stored under its alias.
+    def rename(self, data: Any) -> Any:
+        """Return `data` with each absent field set to the value that is stored under its alias.
 
         This changes `data` in place, so that `modify(keep_unknown=True)` does not take the old name
         for an unknown field, and write back a stale value under it.
         """
         if self._keys and any(not self._keys.isdisjoint(one) for one in _dicts_in(data)):
             renamed = _Renaming(self).apply(self._schema, data, {}).data
+            if type(renamed) is not type(data):  # a validator has changed its shape
+                return renamed
             if isinstance(data, list):
                 data[:] = renamed
             elif renamed is not data:
                 data.clear()
                 data.update(renamed)
+        return data
 
     def union(self, schema: Schema) -> _Union:
         """Return the union that a part of the schema describes."""
@@ -104,7 +108,8 @@ class _Renaming:
     def apply(self, schema: Schema, data: Any, owner: Schema) -> _Renamed:
         """Rename the fields of `data`. `owner` is the schema of the class that encloses it."""
         kind, owner = schema.get("type"), schema if "cls" in schema else owner
-        if not isinstance(data, dict | list):
+        # A model's own `__init__` validates by alias already.
+        if not isinstance(data, dict | list) or schema.get("custom_init"):
             return _Renamed(data)
         if kind == "definition-ref":
             return self.apply(self._aliases.definitions[schema["schema_ref"]], data, owner)
@@ -113,6 +118,12 @@ class _Renaming:
             if (key := (union, repr(data))) not in self._chosen:
                 self._chosen[key] = self._union(union, data, owner)
             return self._chosen[key]
+        if kind in ("function-before", "function-wrap"):
+            # The validator may migrate old data itself, so rename only what it leaves absent. It
+            # then runs again on its own result, which is safe because validators are idempotent.
+            passed = _passed_on(schema, data)
+            renamed = self.apply(schema["schema"], passed, owner)
+            return renamed._replace(data=data) if renamed.data == passed else renamed
         if inner := next((schema[key] for key in _WRAPPED if key in schema), None):
             return self.apply(inner, data, owner)
         if isinstance(data, list):
@@ -132,12 +143,14 @@ class _Renaming:
 
     def _record(self, fields: dict[str, Schema], data: dict[str, Any], owner: Schema) -> _Renamed:
         copy, unread = {**data}, data.keys() - fields.keys()
+        forbids_extra = owner.get("config", {}).get("extra_fields_behavior") == "forbid"
         for name, field in fields.items():
             for path in _paths_of(field, fields):
                 if name not in copy and (value := _value_at(path, data)) is not ABSENT:
                     copy[name] = value
                     unread.discard(path[0])
-                    if path[0] not in fields and _drops_old_key(owner, path):
+                    # Keep the old key if the alias has read only a part of its value.
+                    if path[0] not in fields and (len(path) == 1 or forbids_extra):
                         copy.pop(path[0], None)
         _, unknown = self._parts({key: fields[key] for key in copy if key in fields}, copy, owner)
         return _Renamed(copy, unknown + len(unread))
@@ -149,15 +162,19 @@ class _Renaming:
         return min(valid, key=lambda one: (one.unknown, one.data != data), default=_Renamed(data))
 
 
-def _drops_old_key(owner: Schema, path: list[Any]) -> bool:
-    """Return whether to remove a key that an alias has read.
+def _passed_on(validator: Schema, data: Any) -> Any:
+    """Return what a "before" or "wrap" validator makes of `data`, or `data` itself if it fails."""
+    core, passed = sys.modules["pydantic_core"], [data]
 
-    If the class allows it, the key stays when the alias has read only a part of its value, or when
-    a `mode="before"` validator may expect it.
-    """
-    if owner.get("config", {}).get("extra_fields_behavior") == "forbid":
-        return True
-    return len(path) == 1 and owner.get("schema", {}).get("type") != "function-before"
+    def capture(value: object) -> object:
+        passed.append(core.to_jsonable_python(value, by_alias=False))
+        return value
+
+    inner = core.core_schema.no_info_plain_validator_function(capture)
+    probe = {"type": validator["type"], "function": validator["function"], "schema": inner}
+    with suppress(Exception):  # the real validation reports any error that remains
+        core.SchemaValidator(probe).validate_json(json.dumps(data))
+    return passed[-1]
 
 
 def _fields_of(record: Schema) -> dict[str, Schema]:

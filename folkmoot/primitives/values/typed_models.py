@@ -87,11 +87,7 @@ def with_aliases(
         adapter = sys.modules["pydantic"].TypeAdapter(kind)
         return Aliases(dict(adapter.core_schema))  # a deferred schema is a lazy mapping
 
-    def hook(data: object, _: object) -> object:
-        aliases().rename(data)
-        return read(data, kind)
-
-    return hook
+    return lambda data, _: read(aliases().rename(data), kind)
 
 
 def _writer(kind: object) -> Callable[[object], object]:

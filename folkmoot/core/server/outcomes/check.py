@@ -37,11 +37,10 @@ _CORRECT_IT = (
     "previous code"
 )
 _OTHER_CAUSES = (
-    "If the edit did not change the logic, there is another cause. If a query changes the state, "
-    "as reading a defaultdict does, make it read-only. If snapshot() is unordered, as a set is, "
-    "sort it. In both cases, then continue as below. If a new version of Python or of a "
-    "library computes other results, save a backup with the previous versions and code, and "
-    "restore that"
+    "If the edit did not change the logic, look for a query that changes the state, as reading a "
+    "defaultdict does (make it read-only), an unordered snapshot (sort it), or a new version of "
+    "Python or of a library. In each case, save a backup with the previous code and versions, and "
+    "restore it with the new ones"
 )
 _ACCEPT_ALONE = (
     "To accept the difference and let the new code recompute the past, which can undo acknowledged "

@@ -216,7 +216,7 @@ async def test_a_refused_start_changes_nothing(site, case, kill):
     with pytest.raises(ReplayMismatch, match=message) as caught:
         await site.read()
     assert caught.match(
-        "context.version.* query .* read-only.* unordered.* sort .* Python.* backup"
+        "context.version.* query .* read-only.* unordered.*sort it.* Python.* backup"
     )
     assert stored() == before
     site.install(**first)

@@ -218,13 +218,17 @@ def test_a_deep_recursive_union_is_renamed():
     assert repr(read(Left, stored)).count("is_paid=True") == 40
 
 
-def test_a_validator_that_migrates_a_field_still_sees_its_old_name():
-    class Model(BaseModel):
-        cents: int = Field(alias="price")
+@pytest.mark.parametrize("mode", ["before", "wrap"])
+@pytest.mark.parametrize("target", ["cents", "price"])
+def test_a_validator_migrates_a_value_before_aliases_apply(mode, target):
+    def migrate(data):
+        return data if "cents" in data else data | {target: 100 * data["price"]}
 
-        @pydantic.model_validator(mode="before")
-        @classmethod
-        def migrate(cls, data):
-            return {"cents": 100 * data["price"]} if "price" in data else data
+    function = {"before": lambda _, data: migrate(data), "wrap": lambda _, x, go: go(migrate(x))}
+
+    class Model(New):
+        cents: int = Field(0, validation_alias=AliasChoices("cents", "price"))
+        _migrate = pydantic.model_validator(mode=mode)(classmethod(function[mode]))
 
     assert read(Model, {"price": 3}).cents == 300
+    assert read(Model, {"price": 3, "paid": True}).model_dump() == {"is_paid": True, "cents": 300}
