@@ -47,7 +47,6 @@ class FakeCall:
         self.waiter = self
         self.number, self.sequence, self.index, self.error = 1, 1, 1, None
         self.answered, self.may_be_applied = False, True
-        self.may_be_applied = True
         self._run = run
         self._answers: list[Any] = []
 
