@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
+from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resources.resource import Resource
 
 LISTED_MAX = 20
 """The most resources that one warning names."""
-_FORGET = "To skip missed runs instead, run `folkmoot resource delete NAME` before they start"
+_FORGET = "To skip missed runs instead, run `{delete}` before they start"
 _REPEATS = {
     "schedule": (
         f"workers with catch_up=True can repeat the latest run of these schedules: {{}}. {_FORGET}"
@@ -22,13 +23,13 @@ _REPEATS = {
     ),
     "queue": (
         "the jobs in these queues will run, even if the old cluster later finished them: {}. "
-        "Before the workers start, review them with `folkmoot queue next NAME` and `folkmoot "
-        "queue delayed NAME`, and drop finished ones with `folkmoot queue cancel NAME JOB`"
+        "Before the workers start, review them with `{next}`. With the same options, `queue "
+        "delayed NAME` lists the delayed jobs, and `queue cancel NAME JOB` drops one"
     ),
     "topic": "the cursors of these topics can deliver acknowledged messages again: {}",
     "channels": (
         "if Django Channels stores messages in these maps, it can deliver them again until they "
-        "expire: {}. To drop them, run `folkmoot clear NAME` before the consumers start"
+        "expire: {}. To drop them, run `{clear}` before the consumers start"
     ),
 }
 
@@ -50,9 +51,15 @@ def _kind_of_work(resource: Resource) -> str:
     return resource.type_name if getattr(resource.machine, "folkmoot_can_repeat", False) else ""
 
 
-def describe_repeats(work: dict[str, list[str]]) -> list[str]:
-    """Return a warning, with its remedy, for each kind of work from `repeatable_work`."""
-    return [_REPEATS[kind].format(_listed(names)) for kind, names in work.items()]
+def describe_repeats(work: dict[str, list[str]], command: Callable[..., str]) -> Iterator[str]:
+    """Yield a warning for each kind of work. `command` builds a command line from its words."""
+    commands = {
+        "delete": command("resource", "delete", "NAME"),
+        "next": command("queue", "next", "NAME"),
+        "clear": command("clear", "NAME"),
+    }
+    for kind, names in work.items():
+        yield _REPEATS[kind].format(_listed(names), **commands)
 
 
 def exceeded_limits(state: Multiplexer) -> Iterator[str]:
@@ -72,8 +79,8 @@ def exceeded_limits(state: Multiplexer) -> Iterator[str]:
     for limit, (needed, refused) in exceeded.items():
         yield (
             f"limits.{limit} is {getattr(state.limits, limit)}, but the data needs {needed}, so "
-            f"the cluster will refuse {refused}. A backup does not record its cluster's limits: "
-            "to keep them, restore it again with that cluster's --config or --set options"
+            f"the cluster will refuse {refused}. A backup does not record its cluster's limits. "
+            + how_to_change(limit)
         )
 
 

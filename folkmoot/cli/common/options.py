@@ -127,7 +127,7 @@ class Options:
 
     def command(self, *words: str) -> str:
         """Return a command to suggest, which uses the same cluster and settings as this one."""
-        url = ["--url", self._url] if self._url and self._url != DEFAULT_URL else []
+        url = ["--url", self._url] if self._url else []
         config = ["--config", self.config] if self.config else []
         return shlex.join(["folkmoot", *words, *url, *config])
 

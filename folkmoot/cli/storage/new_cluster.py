@@ -52,16 +52,17 @@ def index_after(options: Options, after: Path | int | None, *keyrings: str) -> i
 
 
 def warn_of_consequences(
-    options: Options, state: Multiplexer, after: int, bump: int | None, *, retry: str
+    options: Options, state: Multiplexer, after: int, bump: int | None, *, url: str, retry: str
 ) -> dict[str, Any]:
     """Print the warnings about a new cluster with this state, and return them as JSON fields.
 
-    `retry` tells the operator how to repeat the command.
+    `url` is the new cluster's, and `retry` tells the operator how to repeat the command.
     """
     from folkmoot.offline.consequences import describe_repeats, exceeded_limits, repeatable_work
 
+    options.url = url  # FOLKMOOT_URL may name the live cluster of which this is a copy
     work = repeatable_work(state)
-    warnings = [*describe_repeats(work), *exceeded_limits(state)]
+    warnings = [*describe_repeats(work, options.command), *exceeded_limits(state)]
     if not (after or bump):
         warnings.append(
             "if another restore or recovery has served clients since this data was written, the "

@@ -142,8 +142,8 @@ def recover(
         on_built=on_built,
     )
     options.applied = "yes"
-    retry = f"recover {to or directory} again"
-    warnings = warn_of_consequences(options, result.state, index, bump, retry=retry)
+    url, retry = f"folkmoot://{result.config.client_address}", f"recover {to or directory} again"
+    warnings = warn_of_consequences(options, result.state, index, bump, url=url, retry=retry)
     _show_result(options, to or directory, result, warnings)
     _warn_of_leases(options, result.state)
     _show_next_steps(options, to or directory, result.config, machines)
@@ -166,8 +166,8 @@ def _show_next_steps(
     for machine in machines:
         words += ["--machine", machine]
     options.notice(
-        "once it runs, move the data directory of each other server aside, and start that server "
-        f"with its usual options and: --join {member.client_address}"
+        "once the recovered server runs, move each other server's data directory aside, and start "
+        f"that server with its usual options and: --join {member.client_address}"
     )
     options.notice(f"start it: {shlex.join(['folkmoot', 'server', *words])}")
 

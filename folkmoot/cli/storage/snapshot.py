@@ -322,9 +322,11 @@ def restore(
         options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with, after=index
     )
     options.applied = "yes"
+    addresses = ",".join(one.client_address for one in config.members or [config.member()])
+    url = f"shared://{made.directory.absolute()}" if embedded else f"folkmoot://{addresses}"
     retry = f"move {made.directory} away, and restore again"
     data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
-    data |= warn_of_consequences(options, made.state, index, bump, retry=retry)
+    data |= warn_of_consequences(options, made.state, index, bump, url=url, retry=retry)
     text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
     if options.out.is_terminal:
         text = (

@@ -129,7 +129,9 @@ def test_work_that_can_repeat_is_named(line):
         "channels": ["channels/named/thumbnails"],
     }
     shutil.rmtree("new")
-    warnings = cli(line).err
+    warnings = cli(line, url="folkmoot://127.0.0.1:1").err
+    url = f"shared://{Path('new').absolute()}" if line == RESTORE else "folkmoot://a:2"
+    assert printed(warnings, "resource delete NAME") == ["--url", url]
     assert all(repr(name) in warnings for (name,) in work.values())
 
 
