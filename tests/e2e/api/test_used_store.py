@@ -100,7 +100,9 @@ def as_if_killed(monkeypatch):
 @pytest.mark.parametrize("machines", [[], [Shelf]], ids=["built-in", "custom"])
 @pytest.mark.parametrize("end", ["closed", "killed"])
 @pytest.mark.rotating
-def test_the_log_of_short_scripts_is_bounded(data, machines, end, monkeypatch):
+def test_the_log_stays_bounded_through_many_short_runs_of_a_server(
+    data, machines, end, monkeypatch
+):
     monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
     for _ in range(12):
         with (

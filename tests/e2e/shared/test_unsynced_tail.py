@@ -120,7 +120,9 @@ def test_a_running_client_is_told_why_no_server_starts(shared, caplog):
             cluster.counter("data").get()
 
 
-def test_tokens_rise_after_a_power_cut_in_the_directory_its_copy_and_its_backup(shared, tmp_path):
+def test_after_a_power_cut_a_store_its_copy_and_its_backup_all_issue_higher_tokens(
+    shared, tmp_path
+):
     import fcntl
 
     holder, token = kill_server_under_a_holder(shared, loses_tail=True)

@@ -396,7 +396,9 @@ def no_entry_at_the_start_of_a_term(self: LeaderState, state: State, newest_roun
 
 
 @plants(
-    LeaderState, "__init__", test="test_bug_c5_the_lease_ends_before_the_fastest_follower_may_vote"
+    LeaderState,
+    "__init__",
+    test="test_bug_c5_a_leader_lease_ends_before_a_follower_with_a_fast_clock_may_vote",
 )
 def lease_ignores_clock_drift(self: LeaderState, state: State, newest_round: int) -> None:
     _take_office(self, state, newest_round)

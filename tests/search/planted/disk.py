@@ -55,7 +55,7 @@ def entries_written_before_their_term(self: LogStore, writes: Sequence[Write]) -
 @plants(
     recovery,
     "highest_claim",
-    test="test_bug_f1_damage_is_refused_if_a_later_mark_shows_that_it_was_synced",
+    test="test_bug_f1_a_log_does_not_open_if_a_record_that_is_known_to_be_synced_is_damaged",
     hidden=Hidden.NOT_PROVOKED,
 )
 def all_damage_taken_for_a_torn_tail(tail: bytes, tag: int) -> tuple[int, int]:

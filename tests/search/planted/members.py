@@ -238,7 +238,7 @@ def version_raised_once_the_leader_knows_it(self: MemberTypes, own: Levels) -> L
 @plants(
     StateComparison,
     "take",
-    test="test_bug_j8_a_value_that_has_changed_on_one_server_is_noticed",
+    test="test_bug_j8_a_replica_whose_value_has_diverged_is_detected",
     hidden=Hidden.NOT_PROVOKED,
 )
 def states_never_compared(self: StateComparison) -> None:

@@ -116,7 +116,7 @@ def read_index_without_a_round(self: LeaderState) -> None:
 @plants(
     ReadQueue,
     "add_sequential",
-    test="test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names",
+    test="test_bug_h4_a_lagging_server_delays_a_read_until_it_has_reached_the_requested_revision",
 )
 def sequential_reads_do_not_wait(
     self: ReadQueue, read: PendingRead, sequence: int, commit_index: int
@@ -162,7 +162,7 @@ def clock_stops_in_suspension() -> Callable[[], float]:
 @plants(
     clocks,
     "_boot_clock",
-    test="test_bug_c9_setting_the_time_of_day_neither_ends_nor_prolongs_a_lease",
+    test="test_bug_c9_setting_the_time_of_day_neither_ends_nor_prolongs_a_leader_lease",
     hidden=Hidden.NOT_RUN,
 )
 def timers_on_the_time_of_day() -> Callable[[], float]:

@@ -290,7 +290,7 @@ async def test_refused_commands_raise_overloaded_and_the_client_goes_on() -> Non
         assert value_of(server) == 2
 
 
-async def test_the_outbox_is_bounded() -> None:
+async def test_a_client_queues_a_bounded_number_of_unsent_commands() -> None:
     async with pair(ClientConfig(outbox_max=3)) as (client, server):
         await client.wait_ready()
         server.hold_requests()

@@ -277,7 +277,7 @@ def test_6_4_1_a_sole_voter_always_has_a_lease() -> None:
     assert server.raft.lease_valid(server.now + 1e6)
 
 
-def test_bug_c5_the_lease_ends_before_the_fastest_follower_may_vote() -> None:
+def test_bug_c5_a_leader_lease_ends_before_a_follower_with_a_fast_clock_may_vote() -> None:
     for drift in (0.0, 0.1, 0.5):
         server = in_office(config=RaftConfig(clock_drift=drift))
         lease = T * (1 - drift) / (1 + drift)

@@ -61,7 +61,9 @@ def test_bug_d6_a_newcomer_that_never_catches_up_gets_no_vote() -> None:
     world.put("two of three are a majority, two of four are not", 1)
 
 
-def test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names() -> None:
+def test_bug_h4_a_lagging_server_delays_a_read_until_it_has_reached_the_requested_revision() -> (
+    None
+):
     """A watch reads its state with `at_least`: the revision from which on it gets events."""
     world, follower, (watcher,) = follower_with_clients(1)
     world.open()
@@ -76,7 +78,7 @@ def test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names() -> 
     assert values_read(watcher) == [1]
 
 
-def test_bug_j8_a_value_that_has_changed_on_one_server_is_noticed() -> None:
+def test_bug_j8_a_replica_whose_value_has_diverged_is_detected() -> None:
     world, follower, _ = follower_with_clients(0)
     world.open()
     world.do([["sum", "scratch", 1, {}], "add", [1]])

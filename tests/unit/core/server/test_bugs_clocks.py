@@ -37,6 +37,6 @@ def test_bug_c8_a_lease_ends_while_the_machine_is_suspended() -> None:
     assert not lease_survives(CLOCK_REALTIME=10, CLOCK_BOOTTIME=10)
 
 
-def test_bug_c9_setting_the_time_of_day_neither_ends_nor_prolongs_a_lease() -> None:
+def test_bug_c9_setting_the_time_of_day_neither_ends_nor_prolongs_a_leader_lease() -> None:
     assert lease_survives(CLOCK_REALTIME=7200)
     assert not lease_survives(CLOCK_REALTIME=-7200, CLOCK_MONOTONIC=10, CLOCK_BOOTTIME=10)

@@ -103,7 +103,9 @@ def outcome(type_name, watch, setting, route, *, watched):
 @pytest.mark.parametrize(
     "route", ["write", "snapshot", "transaction", "rejected transaction", "own watch", "open"]
 )
-def test_first_write_leaves_the_resource_as_if_it_had_created_it(type_name, watch, setting, route):
+def test_first_write_after_a_watch_decides_the_settings_of_a_resource(
+    type_name, watch, setting, route
+):
     case = type_name, watch, setting, route
     assert outcome(*case, watched="x") == outcome(*case, watched="x/other")
 

@@ -52,7 +52,7 @@ def test_bug_b7_truncation_lowers_the_durable_mark_that_is_written() -> None:
     assert Log(files).all() == batches(1, 5) + batches(6, 7, 2)
 
 
-def test_bug_f1_damage_is_refused_if_a_later_mark_shows_that_it_was_synced() -> None:
+def test_bug_f1_a_log_does_not_open_if_a_record_that_is_known_to_be_synced_is_damaged() -> None:
     files = MemoryFiles()
     log = Log(files)
     log.commit(batches(1, 3), term=1)

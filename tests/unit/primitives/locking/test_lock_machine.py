@@ -213,7 +213,7 @@ def test_a_wrong_configuration_is_refused(config: dict[str, Any]) -> None:
         LockMachine(config)
 
 
-def test_two_grants_at_one_index_have_two_tokens() -> None:
+def test_tokens_increase_even_for_grants_at_one_log_index() -> None:
     """A delay that ends fires before the entry of the same moment, and so under its index."""
     lock = Harness(LockMachine, {"lock_delay_ms": 10})
     lock.command(1, "acquire", 1, None)

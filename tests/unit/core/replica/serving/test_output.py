@@ -242,7 +242,7 @@ def test_many_small_reads_of_one_host_do_not_push_out_a_larger_one() -> None:
 
 
 @pytest.mark.parametrize("level", ["linearizable", "lease", "sequential"])
-def test_a_read_of_a_future_revision_is_refused(level: str) -> None:
+def test_a_read_of_a_revision_beyond_the_end_of_the_log_is_refused(level: str) -> None:
     world = served()
     client = Client(world)
     client.send(read(1, [0, "find", ["x"]], level=level, at_least=NEVER))

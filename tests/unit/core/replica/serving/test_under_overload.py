@@ -15,7 +15,7 @@ def blocked_client():
     return client
 
 
-def test_keep_alive_and_probe_overtake_blocked_commands():
+def test_heartbeats_and_test_reads_overtake_blocked_commands():
     client = blocked_client()
     assert not client.link.paused
     client.acknowledge()
