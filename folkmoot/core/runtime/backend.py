@@ -89,6 +89,11 @@ def is_running(runner: object) -> bool:
     return bool(getattr(runner, "is_alive", False))  # a thread of `folkmoot.sync`
 
 
+def is_cancellation_of(task: object, error: BaseException) -> bool:
+    """Return whether `error` cancels `task`, the running one, and `is_application_task` holds."""
+    return isinstance(error, asyncio.CancelledError) and is_application_task(task)
+
+
 def is_stray_cancellation(error: BaseException) -> bool:
     """Return whether `error` is a CancelledError that was not aimed at the current task."""
     if not isinstance(error, asyncio.CancelledError):

@@ -21,7 +21,6 @@ can occupy up to `bytes` until it is deleted.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from types import EllipsisType
@@ -593,7 +592,7 @@ class Consumer(Generic[V]):
         return other._resource is self._resource and other._name == self._name  # noqa: SLF001
 
     async def __aexit__(self, *error: object) -> None:
-        if isinstance(self._task, asyncio.Task):
+        if is_application_task(self._task):
             self._task.remove_done_callback(self._on_task_ended)
         # Any task may leave a cursor's block, so the end of the first task deserved no warning.
         elif self._task is None and GeneratorExit in error:
