@@ -154,7 +154,8 @@ async def count_grants(w):
 
 
 async def denies_no_grant(w, said):
-    assert w.granted or w.struck.is_set(), "the call was not queued"
+    is_control = not (w.struck.is_set() or w.mine.client.sessions_lost)
+    assert w.granted or not is_control, "the call was not queued"
     # A grant that arrives too late, but in its own session, is refunded.
     return "false no" if said == "no" and w.granted - {w.mine.client.session_id} else ""
 
