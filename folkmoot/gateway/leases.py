@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 import attrs
 
@@ -18,7 +18,6 @@ import folkmoot
 from folkmoot.api import detached_grants
 from folkmoot.api.detached_grants import DetachedGrant
 from folkmoot.core.diagnostics.unapplied import report_unapplied
-from folkmoot.core.errors import Applied
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, applied_of, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
@@ -205,7 +204,7 @@ def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) 
 
 
 @acyclic_contextmanager
-def repeatable(applied: Applied = "maybe") -> Iterator[None]:
+def repeatable(applied: Literal["no", "maybe"] = "maybe") -> Iterator[None]:
     """Report an unknown outcome as `Unavailable`, for a command that is safe to repeat.
 
     Pass `applied="no"` if the command only reads, or only prepares the request's real work.
@@ -216,7 +215,7 @@ def repeatable(applied: Applied = "maybe") -> Iterator[None]:
         raise _unanswered(applied) from error
 
 
-def _unanswered(applied: Applied) -> folkmoot.Unavailable:
+def _unanswered(applied: Literal["no", "maybe"]) -> folkmoot.Unavailable:
     error = folkmoot.Unavailable("the cluster did not answer in time: retry")
     error.applied = applied
     return error

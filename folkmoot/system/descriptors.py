@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import sys
 
 # Windows has no `resource` module, and its sockets do not count towards a descriptor limit.
 if sys.platform != "win32":
     import resource
 
+PIPE_WRITE_BYTES: int = getattr(select, "PIPE_BUF", 0)
+"""How much a writable pipe takes without blocking. 0 on Windows, which can select only sockets."""
 UNLIMITED = 1 << 31
 KEPT = 64
 """The number of descriptors that accepted connections may not use. Under a low limit, a quarter of

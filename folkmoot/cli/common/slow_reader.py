@@ -18,6 +18,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, suppress
 from typing import IO, TYPE_CHECKING, Any
 
+from folkmoot.system.descriptors import PIPE_WRITE_BYTES
+
 if TYPE_CHECKING:
     from folkmoot.cli.common.output import Output
 
@@ -55,9 +57,8 @@ class _Backlog(io.RawIOBase):
         unwritten = self._unwritten
         with suppress(BlockingIOError):
             while unwritten and select.select([], [self._descriptor], [], 0)[1]:
-                # A writable pipe takes PIPE_BUF bytes without blocking. End at a line if possible,
-                # because another stream may write to the same pipe.
-                end = unwritten.rfind(b"\n", 0, select.PIPE_BUF) + 1 or select.PIPE_BUF
+                # End at a line if possible, because another stream may write to the same pipe.
+                end = unwritten.rfind(b"\n", 0, PIPE_WRITE_BYTES) + 1 or PIPE_WRITE_BYTES
                 del unwritten[: os.write(self._descriptor, unwritten[:end])]
         if unwritten:
             self._loop.add_writer(self._descriptor, self._on_writable)
@@ -131,5 +132,5 @@ def _can_block(file: IO[Any]) -> bool:
     """Return whether `file` writes directly to a reader, and `select` can wait for that."""
     binary = getattr(file, "buffer", file)
     is_direct = isinstance(getattr(binary, "raw", binary), io.FileIO)
-    can_select = hasattr(select, "PIPE_BUF")  # Windows can select only sockets
+    can_select = PIPE_WRITE_BYTES > 0
     return can_select and is_direct and not stat.S_ISREG(os.fstat(file.fileno()).st_mode)
