@@ -16,7 +16,7 @@ import random
 import select
 import socket
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -36,6 +36,10 @@ CHECK_S = 0.05
 """How often `Herd.until` evaluates its condition."""
 BATCH_MAX = 256
 """Timers and sockets take turns in batches of this size, so that neither starves the other."""
+STARTS_MAX = 16
+"""How many new clients begin to connect in each batch. A TLS handshake takes milliseconds, and on
+separate hosts it would not delay the keep-alives of other clients.
+"""
 
 
 class Call(Command):
@@ -242,6 +246,7 @@ class Herd:
         self._addresses, self._config = addresses, config
         self._random = random.Random()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
+        self._starting = deque[Client]()
         self._numbers = itertools.count()
 
     def __enter__(self) -> Herd:
@@ -255,13 +260,12 @@ class Herd:
         gc.enable()
 
     def add(self) -> Client:
-        """Start a client."""
+        """Add a client, which connects as soon as this thread has time for it."""
         core = SessionClient(
             self._addresses, self._config, self._random, lambda: os.urandom(16), "herd"
         )
         self.clients.append(client := Client(self, core))
-        core.start()
-        client.turn(time.monotonic())
+        self._starting.append(client)
         return client
 
     def servers(self) -> Counter[str]:
@@ -292,6 +296,9 @@ class Herd:
     def _run_until(self, end: float) -> None:
         timers = self._timers
         while (now := time.monotonic()) < end:
+            for _ in range(min(STARTS_MAX, len(self._starting))):
+                (client := self._starting.popleft()).core.start()
+                client.turn(time.monotonic())
             wait_s = max(min(timers[0][0] if timers else end, end) - now, 0.0)
             # Look them all up first: a new socket may reuse the descriptor of a closed one.
             ready = [(fd, self.sockets[fd], mask) for fd, mask in self.poll.poll(wait_s, BATCH_MAX)]
