@@ -7,7 +7,7 @@ import os
 from typing import IO
 
 KEY_FILE_MIB_MAX = 16
-_CHUNK_BYTES = 1 << 20
+_CHUNK_BYTES = 16 << 10
 
 
 def read_at_most(stream: IO[bytes], bytes_max: int) -> bytes | None:

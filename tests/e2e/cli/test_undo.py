@@ -48,7 +48,7 @@ def test_a_deletion_by_prefix_names_the_export_that_undoes_it(url):
     with folkmoot.sync.open(url) as cluster:
         for name in "abc":
             cluster.counter(f"old days/{name}").add()
-    expected = cli("export --all", url=url).out
+    expected = cli("export --prefix 'old days/'", url=url).out
     deleted = cli("resource delete --prefix 'old days/' --yes", url=url)
     assert [row[2] for row in deleted.rows] == ["deleted"] * 3
     assert cli(re.search("(export .*?)`", deleted.err)[1], url=url).out == expected
