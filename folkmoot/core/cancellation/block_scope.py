@@ -18,7 +18,7 @@ from folkmoot.core.cancellation.cleanup import (
     interrupt_inside,
 )
 from folkmoot.core.cancellation.trio_cancellation import Receipt
-from folkmoot.core.runtime.backend import is_application_task, is_stray_cancellation, running_task
+from folkmoot.core.runtime.backend import ON_BEHALF_OF, is_stray_cancellation, running_task
 
 _REASON = "a folkmoot grant was lost"
 
@@ -69,7 +69,8 @@ class BlockScope:
         """Begin the block. `on_task_ended` is called if an asyncio task ends inside it."""
         self.task, self._is_open = running_task(), True
         self._scope.__enter__()
-        if is_application_task(self.task):
+        # This is the hot path, so `is_application_task` is inlined.
+        if isinstance(self.task, asyncio.Task) and ON_BEHALF_OF.get() is None:
             self._cancelling = self.task.cancelling()
             self._gate = type(self._scope)().__enter__()
             if on_task_ended is not None:
@@ -108,15 +109,12 @@ class BlockScope:
 
     def forget_task(self) -> None:
         """Drop the references to an asyncio task that will never leave the block."""
-        self._unwatch_task()
-        self.end_cleanup()
-        anyio_scopes.forget_task(self._scope, self.task)
-        self.task, self._gate, self._is_open = None, None, False
-
-    def _unwatch_task(self) -> None:
         if self._on_task_ended is not None:
             self.task.remove_done_callback(self._on_task_ended)
             self._on_task_ended = None
+        self.end_cleanup()
+        anyio_scopes.forget_task(self._scope, self.task)
+        self.task, self._gate, self._is_open = None, None, False
 
     def _drop_cleanup(self) -> None:
         cleanup, self._cleanup = self._cleanup, None
@@ -141,9 +139,12 @@ class BlockScope:
         gate, self._gate, self._is_open = self._gate, None, False
         if self._receipt is not None:
             self._receipt.close()
-        self._unwatch_task()
+        if self._on_task_ended is not None:
+            self.task.remove_done_callback(self._on_task_ended)
+            self._on_task_ended = None
         outer = cleanup_around(self.task, self._scope) if self._scope.cancel_called else None
-        self._drop_cleanup()
+        if self._cleanup is not None:
+            self._drop_cleanup()
         try:
             if gate is not None:
                 gate.__exit__(kind, error, trace)
