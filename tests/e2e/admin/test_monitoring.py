@@ -177,6 +177,7 @@ def prometheus(
 
 
 @needs_prometheus
+@pytest.mark.rotating
 def test_alerts_and_dashboard(
     cluster: LocalCluster, prometheus: Callable[[str], list[Any]]
 ) -> None:

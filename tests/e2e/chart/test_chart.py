@@ -216,6 +216,7 @@ def test_an_alert_can_be_disabled():
 
 
 @needs_prometheus
+@pytest.mark.rotating
 def test_each_alert_fires_only_for_its_own_release(tmp_path):
     manifests = render(PRODUCTION)
     (endpoint,) = manifests["ServiceMonitor", "folkmoot"]["spec"]["endpoints"]

@@ -646,6 +646,7 @@ def test_a_lost_lock_ends_the_command_with_79_before_another_has_it(
     anyio.run(cluster.wait_ready, 30.0)
 
 
+@pytest.mark.rotating
 def test_the_demo_in_a_pipe_ends_with_0_and_says_that_nothing_was_lost() -> None:
     done = run_python("-m", "folkmoot.cli", "demo", "--quick", timeout=55)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -83,6 +83,7 @@ def test_flask_charges_once(start: Start, folkmoot_servers: Servers, server: str
     assert sorted(map(int, charged)) == list(range(30))
 
 
+@pytest.mark.rotating
 def test_celery_sends_and_charges_once(start: Start, folkmoot_servers: Servers) -> None:
     """Two beats and two workers of two processes each; a beat dies, and the cluster's leader."""
     app = ("celery", "-A", "examples.celery_app")

@@ -140,6 +140,7 @@ def test_the_option_is_checked_and_other_urls_ignore_it():
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_a_shell_script_is_warned_and_follows_the_advice(shared):
     assert shared.cli("set", "sent", "alert", "1", "--ttl", "5")[0] == 0
     time.sleep(5)
