@@ -32,12 +32,12 @@ HEADLINES = {
         "set": "Durable write",
         "example": "Lock, write and release",
     },
-    "Three servers": {
+    "Three servers, mutual TLS": {
         "C64w": "Writes from 64 connections",
         "W2": "Writes from 64 tasks of one client",
         "C64l": "A lock for each of 64 connections",
         "C64c": "One lock, contended by 64 connections",
-        "example-tls": "Lock, write and release, over TLS",
+        "example-tls": "Lock, write and release",
     },
 }
 """The sections and rows of the README's table."""
