@@ -13,6 +13,7 @@ reports `applied == "no"` and undoes nothing. For all others:
     session's release          finished          keep sending             success
     job's outcome, `begin`     finished          keep sending             warning
     lease's release or leave   resend            resend conditionally     warning
+    lease's `keep`             fail              resend unless shared     "maybe"
     release in a transaction   fail, withdraw    withdraw                 "maybe", and not held
 
 The end of a session removes whatever the session owns, so it settles the session's own acquires and

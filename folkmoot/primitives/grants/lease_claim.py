@@ -9,6 +9,7 @@ it. The session only carries its commands and events.
 - The end of a session releases nothing, so a release is resent too (`lease_undo.py`).
 - Several calls may share one claim. Each has a random *call ID*, which it sends when it requests or
   withdraws. The machine ignores the withdrawal of a grant that a different call has also requested.
+- Successive polls with `keep_place` count as one call, until one of them receives the grant.
 """
 
 from __future__ import annotations
@@ -290,6 +291,13 @@ class LeaseClaim(Claim):
 
     # Withdrawing and releasing
 
+    def resend_reduction(self, command: ReleaseCommand) -> None:
+        """Resend an unanswered partial release, unless another call may rely on the whole grant."""
+        if self.state in GRANTED and not self.request.is_shared:
+            again, subject = self._command(command, self.scope), self._describe("partial release")
+            undo = LeaseUndo(self.resource, again, again, outcomes.LEASE_RELEASE, subject)
+            undo.issue().caller_returned()
+
     def _withdraw_request(self) -> None:
         """Withdraw the request of a call that got no grant, if it was sent. Idempotent."""
         if self.request.keeps_place or self.release_call or self.lease.ending is not None:
@@ -446,11 +454,19 @@ async def obtain_for_lease(
     If the session is lost meanwhile, repeat the request in the next session.
     """
     await prepare_lease(request.lease, timeout)
-    claim = LeaseClaim(resource, kind, request, part)
-    if request.keeps_place:  # only the client ends this wait
-        await Acquisition(claim, timeout, 0.0).obtain(lambda _: send(claim, None))
-    else:
+    polls, place = request.lease.polls, (resource.name, request.number)
+    call_id = polls.pop(place, request.call_id)
+    if not request.keeps_place:  # it needs its own ID, which promises a confirmation
+        claim = LeaseClaim(resource, kind, request, part)
         await Acquisition(claim, timeout, grace_s).obtain(partial(send, claim))
+        return claim
+    claim = LeaseClaim(resource, kind, attrs.evolve(request, call_id=call_id), part)
+    try:
+        # The request has no timeout, because only the client ends this wait.
+        await Acquisition(claim, timeout, 0.0).obtain(lambda _: send(claim, None))
+    finally:
+        if not claim.token:
+            polls[place] = call_id
     return claim
 
 

@@ -78,6 +78,10 @@ class LeaseState(Request):
         """A counter that increases whenever the client finds the local deadline passed. A claim is
         valid only while the counter has the value that it had when the claim was made.
         """
+        self.polls: dict[tuple[str, int], int] = {}
+        """The call IDs of `keep_place` calls that ended without a grant, by resource name and
+        request number. The next such call removes the ID and uses it.
+        """
         self._seen_late = -1
         self._claims: dict[Dependent, None] = {}
         self._timer: _Timer | None = None

@@ -24,10 +24,10 @@ from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options,
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.grants.call_origin import acquires
-from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.claim import Claim, ReleaseCommand
 from folkmoot.primitives.grants.guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives.grants.lease import Lease, lease_request
-from folkmoot.primitives.grants.lease_claim import obtain_claim
+from folkmoot.primitives.grants.lease_claim import LeaseClaim, obtain_claim
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 
 
@@ -243,6 +243,10 @@ class Semaphore(Entered, Shared):
                     one.units = min(one.units, count)
                 at = one.keeping.index(count)
                 one.keeping = one.keeping[:at] + one.keeping[at + 1 :]
+            is_in_doubt = call.may_be_applied and (call.error is not None or not call.answered)
+            # A transaction's command must not be applied without the others.
+            if is_in_doubt and isinstance(claim, LeaseClaim) and not call.together:
+                claim.resend_reduction(ReleaseCommand(SemaphoreMachine.keep, (count,)))
         if count > claim.units:
             report_unapplied("keep", self.name, count, claim.units)
 

@@ -149,6 +149,38 @@ def test_a_lost_release_of_a_shared_grant_ends_it_locally_and_gives_the_remedy(i
     run(test)
 
 
+POLLED = {
+    "lock": lambda c, **options: c.lock("r").acquire(**options),
+    "election": lambda c, **options: c.election("r").acquire(**options),
+    "permits": lambda c, **options: c.semaphore("r", permits=1).acquire(request_key="k", **options),
+}
+
+
+@pytest.mark.parametrize("next_user", [None, "mine", "other"])
+@pytest.mark.parametrize("acquire", POLLED.values(), ids=POLLED)
+def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(acquire, next_user):
+    async def test(w):
+        lease = await w.mine.lease(600)
+        poll = functools.partial(acquire, w.mine, lease=lease, keep_place=True)
+        rival = await acquire(w.other, lease=await w.other.lease(600))
+        for timeout in 0, 0.1:
+            assert (await told(poll(timeout=timeout)))[0] == "no"
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(poll(), 0.1)
+        await rival.release()
+        grant = await poll(timeout=0)
+        if next_user == "mine":
+            await poll(timeout=0)
+        w.lose("request")
+        await grant.release()
+        if next_user == "other":
+            await acquire(w.other, lease=await w.other.find_lease(lease.id), keep_place=True)
+        await asyncio.sleep(12)
+        assert await w.is_current(grant) == bool(next_user)
+
+    run(test)
+
+
 @pytest.mark.parametrize("is_entered", [False, True])
 def test_a_block_that_ends_without_a_session_leaves_the_next_users_entry(is_entered):
     async def block(w, lease, outage):
@@ -182,6 +214,37 @@ def test_keep_restores_the_permits_only_if_it_had_no_effect():
         assert grant.part == 2
         await patient
         assert grant.part == (await semaphore.describe()).held == 2
+
+    run(test)
+
+
+@pytest.mark.parametrize("timeout", [1, None])
+@pytest.mark.parametrize(("request_key", "held"), [(None, 1), ("k", 3)])
+def test_a_lost_keep_is_resent_unless_the_grant_can_have_another_user(request_key, held, timeout):
+    async def test(w):
+        semaphore = w.mine.semaphore("s", permits=3)
+        grant = await semaphore.acquire(3, lease=await w.mine.lease(600), request_key=request_key)
+        w.lose("request")
+        assert (await told(semaphore.keep(grant, 1, timeout=timeout)))[0] == "maybe"
+        await asyncio.sleep(15)
+        assert (grant.part, (await semaphore.describe()).held) == (1, held)
+
+    run(test)
+
+
+def test_a_lost_keep_is_not_resent_without_the_rest_of_its_transaction():
+    async def commit(w, semaphore, grant):
+        async with w.mine.transaction() as t:
+            t.do(semaphore.keep, grant, 1)
+            t.do(w.mine.counter("c").add)
+
+    async def test(w):
+        semaphore = w.mine.semaphore("s", permits=3)
+        grant = await semaphore.acquire(3, lease=await w.mine.lease(600))
+        w.lose("request")
+        assert (await told(commit(w, semaphore, grant)))[0] == "maybe"
+        await asyncio.sleep(15)
+        assert (await semaphore.describe()).held == 3
 
     run(test)
 
