@@ -35,7 +35,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.system import disk
-from folkmoot.system.bounded_reads import read_key_file
+from folkmoot.system.disk import read_key_file
 from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, check_name, subject_of
 
 AUTHORITY_KEY = "ca.key"

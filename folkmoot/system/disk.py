@@ -1,4 +1,4 @@
-"""Opening, syncing, renaming and removing files."""
+"""Opening, reading, syncing, renaming and removing files."""
 
 from __future__ import annotations
 
@@ -7,11 +7,15 @@ import os
 import re
 import sys
 from contextlib import suppress
+from typing import IO
 
 StrPath = str | os.PathLike[str]
 
 CAN_MOVE_OPEN_FILES = sys.platform != "win32"
 """Whether an open file, or a directory that contains one, can be renamed or removed."""
+KEY_FILE_MIB_MAX = 16
+"""Keeps a wrong path from exhausting memory."""
+_CHUNK_BYTES = 16 << 10
 
 if sys.platform == "win32":
     from folkmoot.system import _windows
@@ -142,3 +146,26 @@ def try_exchange(one: StrPath, other: StrPath) -> bool:
         if rename := getattr(ctypes.CDLL(None), "renameat2", None):
             return not rename(at_cwd, os.fsencode(one), at_cwd, os.fsencode(other), exchange)
     return False
+
+
+def read_at_most(stream: IO[bytes], bytes_max: int) -> bytes | None:
+    """Return the rest of a buffered stream, or None if that is more than `bytes_max`."""
+    data = bytearray()
+    while len(data) <= bytes_max:
+        data += (chunk := stream.read(_CHUNK_BYTES))  # one large read would allocate it all
+        if len(chunk) < _CHUNK_BYTES:
+            break
+    return bytes(data) if len(data) <= bytes_max else None
+
+
+def read_key_file(path: StrPath) -> bytes:
+    """Return a file of keys or certificates. Raises OSError, also if it is too large."""
+    with open(path, "rb") as file:
+        data = read_at_most(file, KEY_FILE_MIB_MAX << 20)
+    if data is None:
+        raise OSError(
+            errno.EFBIG,
+            f"{os.path.basename(path)} is over {KEY_FILE_MIB_MAX} MiB, which is too large for keys "
+            "or certificates, so check the path",
+        )
+    return data

@@ -30,7 +30,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
-from folkmoot.system.bounded_reads import read_key_file
+from folkmoot.system.disk import read_key_file
 from folkmoot.system.ownership import secret_advice
 from folkmoot.transport.client_token import ClientToken
 

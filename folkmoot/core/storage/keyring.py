@@ -26,7 +26,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConfigError, StorageError, UsageError
 from folkmoot.core.storage.cipher import KEY_ID_BYTES, PLAIN, SALT_BYTES, AesCipher, Cipher, derive
-from folkmoot.system.bounded_reads import read_key_file
+from folkmoot.system.disk import read_key_file
 from folkmoot.system.ownership import is_open_to_all, secret_advice
 
 KEY_BYTES = 32
