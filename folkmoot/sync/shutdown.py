@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import sys
 import threading
@@ -16,6 +15,7 @@ import anyio
 from folkmoot.core.cancellation import shelter
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native, real_time
+from folkmoot.core.runtime.backend import gather_results
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import (
     CLOSE,
@@ -157,8 +157,7 @@ def _end() -> None:
         thread.is_closing = await _stop_holders()
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
-                closes = [session.close() for session in open_sessions()]
-                await asyncio.gather(*closes, return_exceptions=True)
+                await gather_results(session.close() for session in open_sessions())
 
     run(finish, is_interruptible=False)
     if thread.is_closing:

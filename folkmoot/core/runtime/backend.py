@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from typing import Any, Literal, TypeGuard
 
 import anyio
+from anyio.lowlevel import checkpoint_if_cancelled
 
 from folkmoot.core.errors import UsageError
 
@@ -102,6 +103,17 @@ def is_stray_cancellation(error: BaseException) -> bool:
         return False  # a thread noticed the cancelled scope before the task was cancelled
     task: Any = running_task()
     return running_backend() == "trio" or not task.cancelling()
+
+
+async def gather_results(calls: Iterable[Awaitable[object]]) -> list[object]:
+    """Run calls concurrently on asyncio, and return the result or exception of each."""
+    try:
+        return await asyncio.gather(*calls, return_exceptions=True)
+    except asyncio.CancelledError:
+        # If the last call had finished, `gather` raises a new CancelledError, which an anyio scope
+        # would not recognize as its own.
+        await checkpoint_if_cancelled()
+        raise
 
 
 def call_outside_tasks(function: Callable[[], object]) -> None:

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import folkmoot
 from folkmoot import Cluster, Map, Topic
+from folkmoot.core.runtime.backend import gather_results
 
 P = TypeVar("P")
 
@@ -61,8 +62,7 @@ async def for_each(function: Callable[[P], Awaitable[object]], items: Sequence[P
         return
     results: list[object] = []
     for start in range(0, len(items), CONCURRENCY):
-        calls = map(function, items[start : start + CONCURRENCY])
-        results += await asyncio.gather(*calls, return_exceptions=True)
+        results += await gather_results(map(function, items[start : start + CONCURRENCY]))
     for result in results:
         if isinstance(result, BaseException):
             raise result

@@ -57,6 +57,20 @@ PROGRAMS = {
         in_grace(lambda job: (done.wait(), time.sleep(0.2), print("ok")), grace=None)
         """,
     ),
+    "one of two sessions closes too slowly": (
+        0,
+        """
+        import asyncio, folkmoot.sync.shutdown as shutdown
+        class Session:
+            is_started = False
+            def __init__(self, delay_s):
+                self.close = lambda: asyncio.sleep(delay_s)
+        queue.size()
+        sessions = [Session(60), *shutdown.open_sessions(), Session(0)]
+        shutdown.END_WITHIN_S, shutdown.open_sessions = 0.2, lambda: sessions
+        print("ok")
+        """,
+    ),
     "new thread pool": (0, "in_grace(use_threads)"),
     "new process pool": (
         0,

@@ -11,7 +11,7 @@ import pytest
 from asgiref.sync import async_to_sync
 
 import folkmoot
-from folkmoot.integrations.channels import ChannelLayer, _inbox, _store
+from folkmoot.integrations.channels import ChannelLayer, _inbox, _router, _store
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.sampling import scaled
@@ -70,6 +70,17 @@ async def test_overlapping_calls_follow_earlier_membership_changes(pair):
     await asyncio.gather(add("g", channel), discard("g", channel), send("g", {"n": "both"}))
     await asyncio.gather(discard("g", channel), add("g", channel), send("g", {"n": "again"}))
     assert await unread(receiver, channel) == ["added", "again"]
+
+
+async def test_a_group_send_that_times_out_halfway_has_an_unknown_outcome(new, monkeypatch):
+    async def reach_only_the_last(*_):
+        await _store.for_each(asyncio.sleep, [60, 0])
+
+    layer = new(timeout=0.2)
+    monkeypatch.setattr(_router.Router, "broadcast", reach_only_the_last)
+    await asyncio.to_thread(layer._bridge.blocking.wait_ready)
+    with pytest.raises(folkmoot.OutcomeUnknown, match="may have been applied"):
+        await layer.group_send("g", END)
 
 
 async def test_large_messages(pair):
