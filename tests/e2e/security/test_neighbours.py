@@ -43,13 +43,17 @@ class Neighbour:
 
     async def sessions(self):
         for _ in range(150):
-            last = await self.stack.enter_async_context(self.connect())
+            self.leaked.append(client := await self.stack.enter_async_context(self.connect()))
             with suppress(folkmoot.OperationTimeout):
-                await last.wait_ready(0.02)
+                await client.wait_ready(0.02)
         await anyio.sleep(3)
-        with pytest.raises(folkmoot.OperationTimeout) as refused:
-            await last.wait_ready(1)
-        return refused.value
+        for client in reversed(self.leaked):  # on a slow host, they connect late and in any order
+            try:
+                await client.wait_ready(1)
+            except folkmoot.OperationTimeout as error:
+                if "quota" in str(error):
+                    return error
+        return None
 
     async def leases(self):
         return await self.leak(lambda _: self.cluster.lease(3600))
@@ -74,11 +78,15 @@ class Neighbour:
 
     async def hot_loop(self):
         counter, errors = self.cluster.counter("billing/c"), set()
-        with anyio.move_on_after(6):  # longer than the other team's session timeout
-            while True:
-                calls = [call() for call in (counter.add, counter.get) * 100]
-                results = await asyncio.gather(*calls, return_exceptions=True)
-                errors.update(str(one) for one in results if isinstance(one, Exception))
+        end = anyio.current_time() + 6  # longer than the other team's session timeout
+        at_once = 100
+        while not errors or anyio.current_time() < end:
+            assert at_once < 10_000, "the rate quota has refused nothing"
+            calls = [call() for call in (counter.add, counter.get) * at_once]
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            errors.update(str(one) for one in results if isinstance(one, Exception))
+            if anyio.current_time() >= end:
+                at_once *= 2  # a slow host needs larger bursts to reach the quota
         return errors
 
     async def largest_request(self):
