@@ -8,7 +8,6 @@ import pytest
 from folkmoot.cli.operate.config_command import as_toml
 from folkmoot.core.config import ClientConfig, NodeConfig
 from folkmoot.core.errors import ConfigError
-from folkmoot.settings import config_sources
 from folkmoot.settings.config_sources import (
     SETTINGS,
     build,
@@ -214,7 +213,17 @@ def test_the_printed_configuration_can_be_loaded_again() -> None:
 
 
 def test_the_loader_does_not_define_settings_itself() -> None:
-    assert "heartbeat_s" not in vars(config_sources)
+    def defaults(config):
+        for name, value in attrs.asdict(config, recurse=False).items():
+            if attrs.has(type(value)):
+                yield from defaults(value)
+            else:
+                yield (type(config), name), value
+
+    declared = dict([*defaults(NodeConfig()), *defaults(ClientConfig())])
+    found = {(one.owner, path.rpartition(".")[2]): one.default for path, one in SETTINGS.items()}
+    assert found == declared
+    assert len(SETTINGS) == len(declared)
 
 
 def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:

@@ -184,14 +184,18 @@ def test_bug_a11_a_member_removed_during_a_partition_does_not_depose_the_leader(
 def test_bug_b14_removing_and_adding_a_member_starts_new_heartbeat_rounds() -> None:
     server = in_office()
     stale = server.newest_round
-    for target in (voters(1, 2), voters(1, 2, 3)):
+    for target in (voters(1, 2), voters(1, 2, learners=[3])):
+        before = server.newest_round
         server.raft.change_members(target, server.raft.configuration.index, server.now)
+        assert server.newest_round > before
         server.turn()
         for _ in range(2):
             server.acknowledge(2)
-            server.acknowledge(3)
-    server.raft.change_members(voters(1, 2), server.raft.configuration.index, server.now)
-    assert server.newest_round > stale
+        assert set(server.raft.configuration.everyone) == set(target.everyone)
+    server.acknowledge(3, 1, round_number=stale)
+    assert server.raft.status()["progress"][3]["match_index"] == 0
+    server.acknowledge(3, 1)
+    assert server.raft.status()["progress"][3]["match_index"] == 1
 
 
 # -- rules -----------------------------------------------------------------------------------------

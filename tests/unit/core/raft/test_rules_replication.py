@@ -167,12 +167,17 @@ def test_6_4_a_leader_starts_its_term_with_an_entry_of_its_own() -> None:
 
 
 def test_3_2_a_leader_queues_no_truncation_of_its_own_log() -> None:
-    network = Network(3)
-    leader = network.run_until_led()
-    for i in range(20):
-        network.propose(leader, f"x{i}")
-        network.run(0.05)
-    assert all(w.truncate_after is None for w in network.nodes[leader].disk.pending)
+    server = Single(term=1, log=batches((1, 1), (1, 1)))
+    server.lead()
+    server.propose("x")
+    server.turn()
+    for peer in (2, 3):  # no other server has any of its entries
+        (retry,) = to(peer, server.refuse(peer, after=2, index=1), Append)
+        assert retry.prev_index == 0
+    server.acknowledge(2)
+    assert [batch.first_index for write in server.writes for batch in write.batches] == [3, 4]
+    assert {write.truncate_after for write in server.writes} == {None}
+    assert server.raft.commit_index == 4
 
 
 def test_3_7_appends_are_idempotent() -> None:
