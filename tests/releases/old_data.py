@@ -45,6 +45,7 @@ IS_SINCE_0_5 = hasattr(folkmoot.Cluster, "lease")
 IS_SINCE_0_6 = hasattr(folkmoot.ClientConfig(), "count_downtime")
 IS_SINCE_0_7 = hasattr(folkmoot.ClientConfig(), "span_names")
 IS_SINCE_0_8 = hasattr(folkmoot.NodeConfig(), "machine_timeout_s")
+IS_SINCE_0_9 = IS_SINCE_0_8 and not folkmoot.__version__.startswith("0.8.")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -358,6 +359,15 @@ async def read_since_0_8(cluster: folkmoot.Cluster, part: str) -> dict[str, list
     return {key: [one.value, round(one.ttl / HOUR_S)] for key, one in entries.items()}
 
 
+async def _write_since_0_9(url: str, watcher: folkmoot.Cluster, part: str) -> list[Any]:
+    """Watch two new counters, and let another client adopt one. Return the open watches."""
+    counters = [watcher.counter(f"{part}/{name}") for name in ("adopted", "placeholder")]
+    watches = [await one.watch().__aenter__() for one in counters]
+    async with folkmoot.open(url) as owner:
+        assert await owner.counter(f"{part}/adopted", bounds=(5, 9)).add() == 6
+    return watches
+
+
 async def _delete_by_prefix(url: str, part: str) -> int:
     """Delete an unused map but not a watched one. Return a log index at which both existed."""
     async with folkmoot.open(url) as cluster:
@@ -471,7 +481,7 @@ async def _fill(
         anyio.create_task_group() as tasks,
     ):
         await cluster.wait_ready(30)
-        leases, revisions = {}, {}
+        leases, revisions, watches = {}, {}, {}
         for part in PARTS:
             await write(cluster, part)
             if IS_SINCE_0_4:
@@ -484,6 +494,8 @@ async def _fill(
                 await _write_since_0_7(cluster, part)
             if IS_SINCE_0_8:
                 await _write_since_0_8(cluster, part)
+            if IS_SINCE_0_9 and isinstance(url, str):
+                watches[part] = await _write_since_0_9(url, cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -508,6 +520,7 @@ async def _fill(
             found["owned since 0.7"] = {one: await owned_since_0_7(cluster, one) for one in PARTS}
         if IS_SINCE_0_8:
             found["data since 0.8"] = {part: await read_since_0_8(cluster, part) for part in PARTS}
+        found["placeholders"] = [*watches]
         found["histories"] = {
             part: [since, await read_since_0_6(cluster, part, since)]
             for part, since in revisions.items()
@@ -562,6 +575,10 @@ async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
 
     try:
         found = await _fill(url, compact, lambda: _copy(work, kept))
+        if IS_SINCE_0_9 and count == 1:
+            options = "--erase-deleted", f"--url={url}"
+            erase = [*PROGRAM, "snapshot", "save", str(kept / "erased.fm"), *options]
+            await anyio.run_process(erase, stderr=None)
         return {**found, "offers": offers, "before deletion": before_deletion}
     finally:
         for server in servers:

@@ -29,7 +29,8 @@ from tests.search.sim.checks.sessions import CountedOnce
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import simulate
 from tests.search.sim.watched import WatchedMultiplexer
-from tests.support.core.scratch import Log
+from tests.support.core.scratch import Log, named
+from tests.support.state.transactions import together
 
 RUNS_MIN, RUNS_MAX = 24, 60
 DIGEST_BYTES = 4
@@ -109,7 +110,7 @@ def record(seed: int, used: Callable[[tuple[str, str]], None] = lambda _: None) 
 
 
 def record_scripted() -> OldLog:
-    """Delete a resource once it is unused, and move a session to a renewed token."""
+    """Delete an unused resource, move a session to a renewed token, and adopt placeholders."""
     log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
     log.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": dict(log.registry.levels)})))
     root, user = log.client(identity="client/root"), log.client()
@@ -128,8 +129,34 @@ def record_scripted() -> OldLog:
     for token_id in ids:
         assert root.do(0, "revoke_tokens", token_id) == [token_id]
 
+    _adopt_placeholders(log)
     limits = replicated_limits(log.limits)
     return OldLog(limits, log.batches, [*_digests(limits, log.batches)])
+
+
+def _adopt_placeholders(log: Log) -> None:
+    watcher, owner = log.client(), log.client()
+    rejected = [named("full", "counter", high=0), "add", [1]]
+    for kind, settings, command, args in (
+        ("counter", {"low": 5}, "add", [1]),
+        ("lock", {"lock_delay_ms": 1000}, "acquire", [1, None]),
+        ("map", {"history": 10}, "set", ["key", b"value"]),
+        ("sorted_map", {}, "set", ["key", b"value"]),
+        ("topic", {"age_ms": 1000, "remove_idle": 1}, "publish", [b"message"]),
+    ):
+        for route in ("write", "transaction", "never"):
+            name = f"{kind}/{route}"
+            write = [named(name, kind, **settings), command, args]
+            watcher.do(named(name, kind), "subscribe", "prefix", "")
+            assert together(owner, write, rejected)[0] == 1
+            if route == "write":
+                owner.do(write[0], command, *args)
+            elif route == "transaction":
+                together(owner, write)
+            assert log.mux.directory.named(name).is_placeholder == (route == "never")
+    watcher.close()
+    owner.close()
+    log.tick(60_000)
 
 
 def save(path: Path, logs: Iterable[OldLog]) -> None:

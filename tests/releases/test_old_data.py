@@ -84,6 +84,11 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
     for part, offer in expected.get("offers", {}).items():
         await cluster.take_over(offer)
         await (await cluster.lock(f"{part}/offered").acquire(timeout=0)).release()
+    for part in expected.get("placeholders", ()):
+        assert await cluster.counter(f"{part}/placeholder", bounds=(20, 30)).add() == 21
+        with pytest.raises(folkmoot.OutOfBounds):
+            await cluster.counter(f"{part}/adopted").add(4)
+        assert await cluster.counter(f"{part}/adopted").add(3) == 9
     await check_leases(cluster, expected)
     await write(cluster, "new")
     return {**expected["data"], "new": await read(cluster, "new")}
@@ -144,6 +149,8 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
         oldest = "0.7.0"
     if "data since 0.8" in expected["embedded"]:
         oldest = "0.8.0"
+    if expected["one"].get("placeholders"):
+        oldest = "0.9.0"
     config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
     async with folkmoot.Node(config, machines=[Tally]) as node:
         assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == oldest
@@ -162,7 +169,7 @@ async def test_the_directories_and_backups_of_servers_open(tmp_path, expected, m
 
     async def check(directory):
         async with folkmoot.open(directory, machines=[Tally]) as cluster:
-            for part in PARTS if directory.name == "saved" else PARTS[:1]:
+            for part in PARTS[:1] if directory.name == "backup" else PARTS:
                 assert await read(cluster, part) == expected[directory.parent.name]["data"][part]
                 if expected[directory.parent.name].get("before deletion"):
                     assert await bulk_values(cluster, part) == ["kept", None]
