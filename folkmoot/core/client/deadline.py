@@ -103,6 +103,8 @@ class Retry:
                 raise error
             finally:
                 del error  # a cycle through the traceback would keep the resource open
+        if quota_wait_s(error):
+            self._client.warn_of_quota(error)
         self._attempt += 1
         self.refusal = "" if isinstance(error, SESSION_ERRORS) else str(error)
         return delay_s

@@ -213,6 +213,8 @@ def test_export_and_import_wait_for_a_rate_quota(site, monkeypatch, mode):
         site.run("access quota root --rate 1000")
         monkeypatch.setattr(AccessControl, "spend", refuse_every_other)
         monkeypatch.setattr("folkmoot.core.session.retry.FIRST_DELAY_S", 0.001)
-        site.run(f"import {file.as_posix()} {mode}")
+        for line in f"import {file.as_posix()} {mode}", "watch a/map --initial --count 1":
+            assert cli(line).err.count("waiting for a rate quota") == 1
         assert site.run("export --prefix a/") == expected
+        assert not cli("--json ls").err
         assert "operations a second" in cli("get a/map x", None).err
