@@ -17,6 +17,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown
@@ -31,6 +32,14 @@ async def servers() -> AsyncIterator[LocalCluster]:
         await cluster.wait_ready(20)
         yield cluster
         await cluster.stop()
+
+
+async def restart(servers, server):
+    """Start a server and wait until it follows the leader, so that another may stop."""
+    server.start()
+    with anyio.fail_after(30):
+        while (await look(servers.addresses, timeout_s=1.0)).health != "healthy":  # noqa: ASYNC110
+            await anyio.sleep(0.05)
 
 
 class Tally:
@@ -75,8 +84,7 @@ async def test_leader_killed_under_load_loses_no_acknowledged_increment(
                 leader = await servers.wait_ready(20)
                 servers.server(leader).kill()
                 await until(lambda goal=before + 50: tally.acknowledged >= goal, 10)
-                servers.server(leader).start()
-                await servers.wait_ready(20)
+                await restart(servers, servers.server(leader))
             tasks.cancel_scope.cancel()
         # What was cancelled in flight may have been applied: its outcome is unknown to us.
         tally.unknown += 8
@@ -116,8 +124,7 @@ async def test_rolling_restart_under_load(servers: LocalCluster) -> None:
                 assert server.process is not None
                 await until(lambda server=server: not server.running, 15)
                 assert server.process.returncode == 0, server.last_words()
-                server.start()
-                await servers.wait_ready(20)
+                await restart(servers, server)
                 before = tally.acknowledged
                 await until(lambda goal=before + 20: tally.acknowledged >= goal, 10)
             tasks.cancel_scope.cancel()
