@@ -225,12 +225,9 @@ class Connector:
 
     def update_fleet_size(self, sessions: int, now: float) -> None:
         """Record the number of sessions. If it has grown, spread the pending handshake further."""
-        assert self.current is not None, "a fleet size without a connection"
         self.addresses.sessions = sessions
         if sessions > self.standby.planned_for:
-            self.standby.plan(self.current, now)
-            if self.standby.due_at < NEVER:
-                self.addresses.delay_move(self.standby.due_at)
+            self._spread_handshake(now)
 
     def on_trial_frame(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
         """Handle a frame on a trial connection. Raises RemoteProtocolError for a wrong server."""
@@ -285,6 +282,7 @@ class Connector:
         if self.doubt.is_test_sent:
             if self.doubt.is_unresponsive:
                 self._end_search(now)
+                self._spread_handshake(now)  # clients that still lack a server go first
             self.doubt.answered_late(now)
         self.doubt.record_progress(now, is_pending=is_pending)
 
@@ -385,6 +383,13 @@ class Connector:
     def _lacks_standby(self, current: Peer) -> bool:
         return self.standby.peer is None and self.addresses.needs_standby(current)
 
+    def _spread_handshake(self, now: float) -> None:
+        """In a large TLS fleet, choose a new random time for the pending move or standby."""
+        assert self.current is not None, "a plan without a connection"
+        self.standby.plan(self.current, now)
+        if self.standby.due_at < NEVER:
+            self.addresses.delay_move(self.standby.due_at)
+
     def _end_search(self, now: float) -> None:
         """End the trials, because the current server responds. One may become the standby."""
         assert self.current is not None, "a response without a connection"
@@ -475,6 +480,8 @@ class Connector:
 
     def _open_standby(self, now: float) -> None:
         assert self.current is not None, "a standby without a present connection"
+        if former := self.standby.take():
+            self._disconnect(former, "it did not answer DETACH")
         peer = self.addresses.for_standby(self.current)
         self.standby.postpone(now)
         self._dial(peer, now)

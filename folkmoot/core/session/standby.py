@@ -29,7 +29,7 @@ class Standby:
     @property
     def due_at(self) -> float:
         """When to attempt a connection."""
-        return self._next_at if self.peer is None else NEVER
+        return NEVER if self.node_id else self._next_at
 
     @property
     def node_id(self) -> int:

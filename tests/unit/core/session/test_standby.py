@@ -158,8 +158,9 @@ def moved_over_the_standby(**told):
     client.receive(FrameType.LEADER, 2, "b:1")
     wait_for_trial(client)
     assert (client.core.connector.attempts, client.trial_sent[-1][0]) == (2, FrameType.READ)
+    client.trial_receives(FrameType.LEADER, 2, "b:1")
     client.trial_serves()
-    client.session()
+    client.session(timeout_ms=3_600_000)
     return client, client.core.connector
 
 
@@ -210,3 +211,29 @@ def test_a_client_that_cannot_reach_the_leader_still_opens_a_standby():
     client.turn()
     client.trial_lost()
     assert client.trial_peer.is_standby
+
+
+def test_a_former_connection_that_its_server_never_confirms_is_replaced():
+    client, connector = moved_over_the_standby(detach=True)
+    client.receive(FrameType.KEPT, 1, 30)
+    wait_for_trial(client)
+    assert len(client.disconnects) == 1
+    client.trial_welcomed(node=1, leader=2)
+    assert connector.standby.node_id == 1
+
+
+@pytest.mark.parametrize("leader", [1, 2], ids=["standby", "move"])
+def test_a_handshake_that_fell_due_during_an_outage_does_not_start_when_it_ends(leader):
+    client = settled()
+    client.trial_lost()
+    client.receive(FrameType.LEADER, leader, "b:1")
+    client.do(client.target())
+    for _ in range(30):
+        client.wait(1.0)
+    client.results(1, 30, [5, None, None])
+    attempts = client.core.connector.attempts
+    assert not client.trial
+    client.wait(4.0)
+    assert client.core.connector.attempts == attempts
+    wait_for_trial(client)
+    assert client.trial
