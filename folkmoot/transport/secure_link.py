@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import anyio
+
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.handshakes import CUT_SHORT
 from folkmoot.transport.protocol_link import ProtocolLink
@@ -28,6 +30,8 @@ class SecureLink(ProtocolLink):
     async def shake_hands(self) -> None:
         """Perform the TLS handshake. A ConnectionError or cancellation closes the link."""
         try:
+            # An attempt that lost a race must not cost both sides a handshake.
+            await anyio.lowlevel.checkpoint_if_cancelled()
             self._advance_handshake(b"")
             await self._handshake_done.wait()
             if self.closed or self._tls.proof is None:

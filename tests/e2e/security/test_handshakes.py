@@ -301,3 +301,17 @@ async def test_a_closed_connection_is_freed_without_the_cycle_collector(
             await until(lambda: link() is None, timeout_s=10)
     finally:
         gc.enable()
+
+
+async def test_an_attempt_that_is_cancelled_as_it_connects_starts_no_handshake(own):
+    class Cancelling(Notes):
+        def on_handshake(self):
+            attempt.cancel()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = "{}:{}".format(*listener.getsockname())
+        async with tcp.TcpTransport(credentials=Credentials(own / "node-1")) as transport:
+            with anyio.CancelScope() as attempt:
+                await transport.connect(address, Cancelling(), frame_bytes_max=1024)
+        with listener.accept()[0] as accepted:
+            assert await anyio.to_thread.run_sync(accepted.recv, 1) == b""
