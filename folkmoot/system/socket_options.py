@@ -14,6 +14,7 @@ CAN_RESERVE_PORTS = sys.platform == "linux"
 Both sockets need `allow_rebinding`.
 """
 _CLOSE_WAIT = 8
+_TCP_RTO_MAX_MS = 44
 
 
 def set_options(sock: socket.socket, silence_max_s: float) -> None:
@@ -36,6 +37,11 @@ def set_options(sock: socket.socket, silence_max_s: float) -> None:
             with suppress(OSError):  # the system may lack an option that Python was built with
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if sys.platform == "linux":
+        # TCP doubles the delay before each retransmission, so a connection can stay silent for as
+        # long again after an outage. Its client would replace it, at the cost of a handshake.
+        with suppress(OSError):  # the option needs Linux 6.15, and accepts no less than a second
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, 1000)
 
 
 def allow_rebinding(sock: socket.socket) -> None:

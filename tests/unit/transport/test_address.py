@@ -3,6 +3,7 @@
 import errno
 import socket
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -111,3 +112,14 @@ def test_a_quiet_connection_to_a_machine_that_has_vanished_ends_after_a_while() 
         found = [sock.getsockopt(socket.IPPROTO_TCP, option) for option in options]
         assert found == [15, 5, 5000]
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux" or not Path("/proc/sys/net/ipv4/tcp_rto_max_ms").exists(),
+    reason="needs Linux 6.15",
+)
+def test_a_connection_retransmits_every_second_during_an_outage():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        set_options(listener, 5.0)
+        with socket.create_connection(listener.getsockname()), listener.accept()[0] as accepted:
+            assert accepted.getsockopt(socket.IPPROTO_TCP, 44) == 1000  # TCP_RTO_MAX_MS
