@@ -11,6 +11,7 @@ from itertools import takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import anyio
+from cronsim import CronSim, CronSimError
 
 from folkmoot.api.surroundings import SURROUNDINGS
 from folkmoot.core.errors import UsageError
@@ -79,8 +80,6 @@ class Cron(_Clock):
     """
 
     def __init__(self, expression: object, timezone: str | tzinfo = "UTC") -> None:
-        from cronsim import CronSim, CronSimError  # lazy: most programs use no cron expression
-
         if not isinstance(expression, str):
             raise UsageError(f"cron={expression!r} is not a string: for an interval, pass every=")
         expression = _MACROS.get(expression.strip().lower(), expression)
@@ -167,8 +166,6 @@ def _utc(moment: int) -> datetime:
 @lru_cache
 def _seconds(field: str) -> tuple[int, ...]:
     """Return the values that a seconds field matches."""
-    from cronsim import CronSim
-
     matches = CronSim(f"{field} * * * * *", _utc(-1))
     return tuple(one.second for one in takewhile(lambda one: one.minute == 0, matches))
 

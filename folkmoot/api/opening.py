@@ -75,7 +75,7 @@ def open(
     server raises `ConfigError`.
 
     A running worker keeps working if a deploy deletes its installation. It cannot then start a
-    server, or create its first typed proxy or cron schedule, because those load further packages.
+    server, or create its first typed proxy, because those load further packages.
 
     An application that is PID 1 of a container reaps the servers that it starts, but not those that
     its child processes start.

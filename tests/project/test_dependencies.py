@@ -42,11 +42,11 @@ def test_the_dev_extra_includes_the_test_group():
     assert group <= {Requirement(line).name for line in EXTRAS["dev"]}
 
 
-def test_cryptography_and_cronsim_are_imported_lazily():
+def test_cryptography_is_imported_lazily():
     program = """
-import sys, folkmoot.cli.app, folkmoot.api.occurrences, folkmoot.sync
+import sys, folkmoot.cli.app, folkmoot.sync
 with folkmoot.sync.open("memory://") as cluster, cluster.lock("a"):
-    print(sorted({"cryptography", "cronsim"} & sys.modules.keys()))
+    print(sorted({"cryptography"} & sys.modules.keys()))
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"
 

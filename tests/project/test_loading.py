@@ -22,7 +22,7 @@ with folkmoot.sync.open(sys.argv[1]) as cluster, cluster.lock("lock"):
     print(json.dumps([list(sys.modules), built]))
 """
 NOT_IN_A_CLIENT = (
-    *("cattrs", "click", "cronsim", "cryptography", "h11", "prometheus_client", "rich", "trio"),
+    *("cattrs", "click", "cryptography", "h11", "prometheus_client", "rich", "trio"),
     *(f"folkmoot.{name}" for name in ("admin", "cli", "history", "node", "settings", "views")),
     *(f"folkmoot.core.{name}" for name in ("budget", "raft", "replica", "server", "snapshot")),
     *("folkmoot.core.state.multiplexer", "folkmoot.core.storage.log_store"),
@@ -43,11 +43,13 @@ with folkmoot.sync.open(sys.argv[1]) as cluster:
     cluster.counter_map("typed")  # only the first typed proxy imports cattrs, which takes 0.1 s
     print(folkmoot.__file__, flush=True)
     input()
+    sys.path[:] = [one for one in sys.path if "site-packages" not in one]
     for name in (machine.type_name for machine in BUILTIN_MACHINES):
         proxy = getattr(cluster, name)(name, **OPTIONS.get(name, {}))
         getattr(proxy, "describe", str)()
     for proxy in cluster.queue("queue"), cluster.schedule("schedule", every=60):
         proxy.worker(repr).start().close()
+    cluster.schedule("cron", cron="0 3 * * *").worker(repr).start().close()
     values = cluster.map("json", codec="json")
     with values.watch() as changes, cluster.mutex("mutex"), cluster.lock("a").hold() as held:
         with cluster.transaction() as transaction:
