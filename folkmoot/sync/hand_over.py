@@ -8,6 +8,8 @@ from folkmoot.api import hand_over
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
 from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import run_later
 
 
 @instead({"async with": "with cluster.hand_over() as offer:"})
@@ -26,6 +28,7 @@ class HandOver:
         self._sessions = cluster._sessions()  # noqa: SLF001
         first, *others = (session.cluster.client for session in self._sessions)
         self._async = hand_over.HandOver(first, within, timeout, others)
+        self._has_left = False
 
     def __enter__(self) -> str:
         """Stop the code that holds grants, and return the string to pass to `take_over()`."""
@@ -36,8 +39,15 @@ class HandOver:
                 session.monopolize()
             return await self._async.__aenter__()
 
-        return self._cluster.run(enter)
+        async def abandon(_: object = None) -> None:
+            await self._leave(KeyboardInterrupt())
 
+        undo = unless_left(self)
+        offer = self._cluster.run(enter, abandon)
+        undo.append(lambda: run_later(abandon))
+        return offer
+
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -47,7 +57,12 @@ class HandOver:
         """Close the cluster. If the block raised, release the grants instead of handing them
         over.
         """
-        self._cluster.clean_up(lambda: self._async.__aexit__(kind, error, trace))
+        self._cluster.clean_up(lambda: self._leave(error))
+
+    async def _leave(self, error: BaseException | None) -> None:
+        if not self._has_left:
+            self._has_left = True
+            await self._async.__aexit__(None, error, None)
 
 
 def take_over(

@@ -22,6 +22,8 @@ from folkmoot.sync.grants.obtaining import LockRequest, obtain
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.queue_worker import Worker
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import run_later
 
 V = TypeVar("V")
 
@@ -99,9 +101,12 @@ class DoubleBarrierBase(Proxy[DoubleBarrier]):
     """Implements `with barrier:`, which enters and leaves a double barrier without a grant."""
 
     def __enter__(self) -> Self:
-        self._run(self._async.__aenter__)
+        undo, barrier = unless_left(self), self._async
+        party = self._run(barrier._enter_party, barrier._abandon_party)
+        undo.append(lambda: run_later(lambda: barrier._abandon_party(party)))
         return self
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,

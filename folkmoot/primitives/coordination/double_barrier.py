@@ -188,6 +188,19 @@ class DoubleBarrier(Waiting, Watchable):
         if party is not None:
             self._resource.undo(DoubleBarrierMachine.abandon, party.number)
 
+    async def _enter_party(self) -> _Party:
+        """Enter a block, and return its party for `_abandon_party`."""
+        await self.__aenter__()
+        return _PARTIES[self._resource][-1]
+
+    async def _abandon_party(self, party: _Party) -> None:
+        """Make the party of an interrupted block leave, unless it has already begun to."""
+        if party in (parties := _PARTIES[self._resource]):
+            # Keep a record, or an exit that is still pending would take another thread's party.
+            parties[parties.index(party)] = attrs.evolve(party, has_left=True)
+            if party.session == self._client.session_id:
+                self._leave_at_once(party)
+
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
         """Return the waiters and the number of parties inside.
 

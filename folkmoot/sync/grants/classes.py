@@ -78,9 +78,9 @@ class Grant:
     (`RuntimeError` for a mutex), unless an exception such as `SystemExit` ends it.
 
     A `with` statement releases the grant after an interrupt such as Ctrl-C. If the interrupt
-    arrives just as an `ExitStack`, a double barrier or `hand_over()` is entered or left, the grant
-    can remain held until the session ends. One that arrives between `hold()` and its `with` causes
-    a harmless "never entered" warning.
+    arrives just as an `ExitStack` is entered or left, the grant can remain held until the session
+    ends. One that arrives between `hold()` and its `with` causes a harmless "never entered"
+    warning.
     """
 
     def __init__(

@@ -22,6 +22,7 @@ import folkmoot.sync
 from folkmoot.core.session.requests import Ending
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.runtime import statement, thread
+from tests.support.polling import wait_until
 from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
 
 WITHIN_S = 5
@@ -276,6 +277,64 @@ def test_nothing_stays_held_wherever_a_signal_strikes(cluster: Cluster, form: st
     assert moment > 20
     assert not lock._held
     assert not client.guarding
+
+
+def pass_through(manager):
+    with manager:
+        pass
+
+
+@pytest.mark.slow
+def test_a_party_leaves_a_double_barrier_wherever_a_signal_strikes(cluster):
+    barrier = cluster.double_barrier("b", parties=1)
+    pass_through(barrier)
+    for moment in itertools.count():
+        raised = strike(partial(pass_through, barrier), moment)
+        barrier.enter(timeout=WITHIN_S)  # waits for the previous round to end
+        barrier.leave()
+        if raised is None:
+            break
+    assert moment > 20
+
+
+def test_an_interrupted_exit_leaves_the_other_parties_of_a_double_barrier_inside(
+    cluster, monkeypatch
+):
+    barrier = cluster.double_barrier("b", parties=2)
+    other = started(barrier.enter)
+
+    def interrupted(_):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    with suppress(KeyboardInterrupt), barrier:
+        other.result(WITHIN_S)
+        monkeypatch.setattr(thread.Call, "wait", interrupted)
+    assert min(barrier.describe().inside for _ in range(5)) == 1
+
+
+@pytest.mark.slow
+def test_a_handover_ends_or_never_begins_wherever_a_signal_strikes(tmp_path):
+    with folkmoot.sync.open(url := f"shared://{tmp_path}/data") as successor:
+        successor.wait_ready()
+        for moment in itertools.count():
+            with folkmoot.sync.open(url) as old:
+                grant, offers = old.lock("l").acquire(timeout=WITHIN_S), []
+
+                def hand_over(manager, offers=offers):
+                    with manager as offer:
+                        offers += [offer]
+
+                raised = strike(partial(hand_over, old.hand_over()), moment)
+                thread.run(anyio.lowlevel.checkpoint)  # waits for an interrupted call
+                if offers:
+                    wait_until(lambda: old.state is folkmoot.ConnectionState.CLOSED)
+                    successor.take_over(offers[0])
+                if not grant.held:
+                    successor.lock("l").acquire(timeout=WITHIN_S).release()
+            if raised is None:
+                break
+    assert moment > 20
 
 
 def test_a_lock_can_be_requested_again_right_after_ctrl_c(
