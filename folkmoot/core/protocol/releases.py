@@ -64,7 +64,10 @@ RELEASES = {
     ),
     8: Release(
         "0.9.0",
-        ("a watch does not decide a resource's settings",),
+        (
+            "a watch does not decide a resource's settings",
+            "a lease's grant ends when all of its calls give up",
+        ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
 }

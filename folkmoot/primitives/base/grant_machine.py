@@ -243,7 +243,7 @@ class HeldMachine(WatchedMachine):
     def withdraw(self, context: Context, request: int) -> bool:
         """End one of the calling session's claims, whether waiting or holding.
 
-        If a lease's call withdraws a grant that a different call has also requested, the grant
+        If a lease's call withdraws a grant that a different call may still rely on, the grant
         stays.
 
         Args:
@@ -257,7 +257,8 @@ class HeldMachine(WatchedMachine):
         if claim is None:
             return False
         context.accept()
-        if claim.token and context.folkmoot_attempt not in (None, 0, claim.attempt):
+        is_conditional = claim.token and context.folkmoot_attempt
+        if is_conditional and not self._grants.withdraw_call(context, claim):
             # Keep the grant, because another call for the same lease may rely on it.
             self._grants.remind(context, claim)
         else:

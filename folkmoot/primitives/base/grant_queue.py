@@ -41,6 +41,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
+from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT
 from folkmoot.core.state.machine import Context
 from folkmoot.core.state.sessions.provisional import ProvisionalClaims
 from folkmoot.core.util.sorted_keys import SortedKeys
@@ -61,6 +62,9 @@ HOLDERS_MAX = 10_000
 """While a resource has this many holders, new claims raise LimitExceeded."""
 CLAIM_BYTES = 400
 """The size charged for a claim, excluding its value. It allows 10,000 waiters without values."""
+CALL_IDS_LEVEL = 8
+CALL_IDS_MAX = 16
+"""The most calls that a lease's claim records. Below `CALL_IDS_LEVEL`, it records only one."""
 
 
 class Tokens:
@@ -108,9 +112,9 @@ class Claim:
     """The number of units requested or held."""
     ttl_ms: int = 0
     """How long the claim may hold before its owner is asked to release. 0 means no limit."""
-    attempt: int = 0
-    """For a lease's claim, the ID of the only call that has requested it. It is 0 once a different
-    call has repeated the request, and for a session's claim.
+    call_ids: tuple[int, ...] = ()
+    """For a lease's claim, the calls that have requested it and not withdrawn. It is empty once
+    there were too many to record, and for a session's claim.
     """
 
     @property
@@ -119,16 +123,13 @@ class Claim:
         return CLAIM_BYTES + len(self.value)
 
 
-_released_fields = attrgetter(*(field.name for field in attrs.fields(Claim)[:-1]))
+_FIXED_NAMES = [field.name for field in attrs.fields(Claim)[:-1]]
+_fixed_fields = attrgetter(*_FIXED_NAMES)
 
 
 def _fields(claim: Claim) -> tuple[object, ...]:
-    """Return a claim's snapshot record.
-
-    An `attempt` of 0 is omitted, so that earlier releases, which lack that field, can load it.
-    """
-    fields: tuple[object, ...] = _released_fields(claim)
-    return (*fields, claim.attempt) if claim.attempt else fields
+    """Return a claim's snapshot record, which ends with any call IDs."""
+    return (*_fixed_fields(claim), *claim.call_ids)
 
 
 @lazy_attrs.define
@@ -291,9 +292,10 @@ class GrantQueue:
             self._check_room()
         context.accept()
         self.last_order = max(context.index, self.last_order + 1)
+        call_id = context.folkmoot_attempt
         claim = Claim(
             *(self.last_order, session, request, context.time, None, priority, 0),
-            *(value, part, ttl_ms, context.folkmoot_attempt or 0),
+            *(value, part, ttl_ms, (call_id,) if call_id else ()),
         )
         self._enter(claim)
         if is_free:
@@ -326,8 +328,9 @@ class GrantQueue:
                 "request: release that first, or use another request_key"
             )
         context.accept()
-        if claim.attempt != context.folkmoot_attempt:
-            claim.attempt = 0
+        call_id, others = context.folkmoot_attempt, _other_calls(context, claim)
+        has_room = len(others) < (CALL_IDS_MAX if _records_calls(context) else 1)
+        claim.call_ids = (*others, call_id) if call_id and claim.call_ids and has_room else ()
         if claim.token:
             self.remind(context, claim)
         elif timeout_ms is None:
@@ -338,6 +341,11 @@ class GrantQueue:
             context.set_deadline(_deadline_key(claim), claim.until)
         note_request(context, request, is_new=False, waits=not claim.token)
         return claim
+
+    def withdraw_call(self, context: Context, claim: Claim) -> bool:
+        """Remove the current call from a lease's claim. Return whether no other can rely on it."""
+        before, claim.call_ids = claim.call_ids, _other_calls(context, claim)
+        return bool(before) and not claim.call_ids
 
     def remind(self, context: Context, claim: Claim) -> None:
         """Resend `revoked` if the holder was asked to release.
@@ -583,7 +591,8 @@ class GrantQueue:
         self.size, self.last_order, self.tokens.last, claims, promoted = data
         self._promoted = dict(promoted) or None
         for fields in claims:
-            claim = Claim(*fields)
+            claim = Claim(*fields[: len(_FIXED_NAMES)])
+            claim.call_ids = tuple(fields[len(_FIXED_NAMES) :])
             self._enter(claim)
             if claim.token:
                 self._hold(claim)
@@ -659,6 +668,18 @@ def _provisional(context: Context) -> ProvisionalClaims | None:
     Return None in a transaction's dry run and in unit tests, whose contexts have no such table.
     """
     return getattr(context, "folkmoot_provisional", None)
+
+
+def _records_calls(context: Context) -> bool:
+    claims = _provisional(context)
+    return claims is not None and claims.level >= CALL_IDS_LEVEL
+
+
+def _other_calls(context: Context, claim: Claim) -> tuple[int, ...]:
+    """Return a claim's call IDs, without that of the current call or the polls that it follows."""
+    ignored = WILL_CONFIRM_BIT if _records_calls(context) else 0
+    current = (context.folkmoot_attempt or 0) | ignored
+    return tuple(one for one in claim.call_ids if one | ignored != current)
 
 
 def note_request(context: Context, request: int, *, is_new: bool, waits: bool) -> None:

@@ -8,8 +8,8 @@ it. The session only carries its commands and events.
   request again.
 - The end of a session releases nothing, so a release is resent too (`lease_undo.py`).
 - Several calls may share one claim. Each has a random *call ID*, which it sends when it requests or
-  withdraws. The machine ignores the withdrawal of a grant that a different call has also requested.
-- Successive polls with `keep_place` count as one call, until one of them receives the grant.
+  withdraws. The machine ignores the withdrawal of a grant that a different call may still rely on.
+- A poll with `keep_place` that ends without the grant passes its ID on to the next call.
 """
 
 from __future__ import annotations
@@ -455,18 +455,18 @@ async def obtain_for_lease(
     """
     await prepare_lease(request.lease, timeout)
     polls, place = request.lease.polls, (resource.name, request.number)
-    call_id = polls.pop(place, request.call_id)
-    if not request.keeps_place:  # it needs its own ID, which promises a confirmation
-        claim = LeaseClaim(resource, kind, request, part)
+    if poll_id := polls.pop(place, 0):
+        request = attrs.evolve(request, call_id=poll_id | (request.call_id & WILL_CONFIRM_BIT))
+    claim = LeaseClaim(resource, kind, request, part)
+    if not request.keeps_place:
         await Acquisition(claim, timeout, grace_s).obtain(partial(send, claim))
         return claim
-    claim = LeaseClaim(resource, kind, attrs.evolve(request, call_id=call_id), part)
     try:
         # The request has no timeout, because only the client ends this wait.
         await Acquisition(claim, timeout, 0.0).obtain(lambda _: send(claim, None))
     finally:
         if not claim.token:
-            polls[place] = call_id
+            polls[place] = request.call_id
     return claim
 
 

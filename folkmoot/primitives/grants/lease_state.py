@@ -80,7 +80,7 @@ class LeaseState(Request):
         """
         self.polls: dict[tuple[str, int], int] = {}
         """The call IDs of `keep_place` calls that ended without a grant, by resource name and
-        request number. The next such call removes the ID and uses it.
+        request number. The next call removes the ID and uses it.
         """
         self._seen_late = -1
         self._claims: dict[Dependent, None] = {}

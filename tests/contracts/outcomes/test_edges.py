@@ -158,7 +158,10 @@ POLLED = {
 
 @pytest.mark.parametrize("next_user", [None, "mine", "other"])
 @pytest.mark.parametrize("acquire", POLLED.values(), ids=POLLED)
-def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(acquire, next_user):
+@pytest.mark.parametrize("ends_with_poll", [True, False])
+def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(
+    acquire, next_user, ends_with_poll
+):
     async def test(w):
         lease = await w.mine.lease(600)
         poll = functools.partial(acquire, w.mine, lease=lease, keep_place=True)
@@ -168,7 +171,7 @@ def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(acqui
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(poll(), 0.1)
         await rival.release()
-        grant = await poll(timeout=0)
+        grant = await poll(timeout=0, keep_place=ends_with_poll)
         if next_user == "mine":
             await poll(timeout=0)
         w.lose("request")
@@ -177,6 +180,29 @@ def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(acqui
             await acquire(w.other, lease=await w.other.find_lease(lease.id), keep_place=True)
         await asyncio.sleep(12)
         assert await w.is_current(grant) == bool(next_user)
+
+    run(test)
+
+
+@pytest.mark.parametrize("has_user", [False, True])
+@pytest.mark.parametrize("ending", ["timeout", "cancellation"])
+@pytest.mark.parametrize("acquire", POLLED.values(), ids=POLLED)
+def test_a_grant_is_freed_when_all_calls_that_requested_it_give_up(acquire, ending, has_user):
+    async def test(w):
+        lease = await w.mine.lease(600)
+        w.lose("reply", outage_s=12 if ending == "timeout" else 1.5)
+        calls = [asyncio.create_task(acquire(w.mine, lease=lease, timeout=8)) for _ in range(3)]
+        await w.struck.wait()
+        if has_user:
+            await acquire(w.other, lease=await w.other.find_lease(lease.id))
+        if ending == "cancellation":
+            for call in calls:
+                call.cancel()
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert all(isinstance(one, TimeoutError | asyncio.CancelledError) for one in errors)
+        await asyncio.sleep(10)
+        said, _ = await told(acquire(w.other, lease=await w.other.lease(600), timeout=0))
+        assert said == ("no" if has_user else "ok")
 
     run(test)
 

@@ -90,6 +90,11 @@ class ProvisionalClaims:
 
     # Called by the current resource's machine
 
+    @property
+    def level(self) -> int:
+        """The feature level as of the current entry."""
+        return level_of(self._context.levels, PROGRAM)
+
     def requested(self, request: int, *, is_new: bool, waits: bool) -> None:
         """Note that the current command has made or repeated a claim."""
         if is_new and not waits and self._transaction is None:
@@ -185,7 +190,7 @@ class ProvisionalClaims:
         owner is a lease or a session that lasts as long as its process. Otherwise return None.
         """
         context = self._context
-        if level_of(context.levels, PROGRAM) < CONFIRMATION_LEVEL:
+        if self.level < CONFIRMATION_LEVEL:
             return None
         if (attempt := context.folkmoot_attempt) is not None:
             return self._sessions.get(self.sender) if attempt >= WILL_CONFIRM_BIT else None

@@ -171,3 +171,33 @@ def test_nothing_remains_of_a_wait_that_has_ended(log, new_waiter, end):
     assert len(log.mux.sessions.get(waiter.client.id).awaited) == 1
     ENDS[end](log, waiter)
     assert not log.mux.sessions.get(waiter.client.id).awaited
+
+
+@pytest.mark.parametrize(
+    ("log", "requests", "withdrawals", "is_freed"),
+    [
+        (7, [1, 1], [1], True),
+        (7, [1, 2], [1, 2], False),
+        (7, [1], [WILL_CONFIRM_BIT | 1], False),
+        (7, [1, WILL_CONFIRM_BIT | 1], [WILL_CONFIRM_BIT | 1], False),
+        (8, [1, WILL_CONFIRM_BIT | 1], [WILL_CONFIRM_BIT | 1], True),
+        (8, [1, 2, 1], [1, 2], True),
+        (8, [1, 2], [1, 1, 3], False),
+        (8, [0, 1], [1], False),
+        (8, [1, 0], [1], False),
+        (8, [1, 2], [0], True),
+        (8, range(1, 17), range(1, 17), True),
+        (8, range(1, 19), range(1, 19), False),
+    ],
+    indirect=["log"],
+)
+def test_a_lease_keeps_a_grant_while_a_call_may_rely_on_it(log, requests, withdrawals, is_freed):
+    client, request = log.client(), 1 << 61 | 7
+    lease = open_lease(client)
+    for call_id in requests:
+        client.do(LOCK, "acquire", request, None, fence=scope(lease, call_id))
+    log.restart()
+    for call_id in withdrawals:
+        assert holders(log) == [lease]
+        client.do(LOCK, "withdraw", request, fence=scope(lease, call_id))
+    assert holders(log) == ([] if is_freed else [lease])
