@@ -252,6 +252,30 @@ func TestSubscriptionResumesOnAnotherGateway(t *testing.T) {
 	equal(t, seen, "ready0 message1 message2 message3 ")
 }
 
+func TestTopicSettingsReachTheGateway(t *testing.T) {
+	_, name := setup(t)
+	forward, queries := httputil.NewSingleHostReverseProxy(must(url.Parse(gateway))), make(chan string, 100)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/topics/") {
+			queries <- r.URL.Query().Get("age") + " " + r.URL.Query().Get("remove_idle")
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer server.Close()
+	topic := NewTopic[int](connect(server.URL), name).RemoveIdle()
+	aging := topic.WithAge(90500 * time.Millisecond)
+	must(aging.Publish(ctx, 1))
+	for event, err := range aging.SubscribeSince(ctx, 0) {
+		equal(t, must(event, err).Value, 1)
+		break
+	}
+	equal(t, <-queries+", "+<-queries, "90.5 true, 90.5 true")
+	for _, invalid := range []Topic[int]{topic, topic.WithAge(0)} {
+		_, err := invalid.Publish(ctx, 1)
+		equal(t, strings.Contains(fmt.Sprint(err), "age"), true)
+	}
+}
+
 func TestElection(t *testing.T) {
 	c, name := setup(t)
 	election, seen := NewElection[string](c, name), ""

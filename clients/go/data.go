@@ -14,6 +14,10 @@ type resource struct {
 	path   string
 	codec  string
 	report *func(*DecodeError) // set by SkipUndecodable; a pointer keeps resources comparable
+
+	// The settings of a new topic.
+	age        string
+	removeIdle bool
 }
 
 // skips reports an undecodable value, and returns true, if the reader wants to skip it.
@@ -36,6 +40,12 @@ func (r resource) request(method, suffix string, body any, options []Option) req
 	req := request{method: method, path: r.path + suffix, body: body}
 	if r.codec != "" {
 		req = req.with("codec", r.codec)
+	}
+	if r.age != "" {
+		req = req.with("age", r.age)
+	}
+	if r.removeIdle {
+		req = req.with("remove_idle", "true")
 	}
 	for _, option := range options {
 		req = req.with(option.name, option.value)
@@ -221,6 +231,20 @@ func NewTopic[T any](c *Client, name string) Topic[T] {
 // WithCodec returns a copy that uses "msgpack", "json" or "bytes" instead of the recorded codec.
 func (t Topic[T]) WithCodec(codec string) Topic[T] {
 	t.codec = codec
+	return t
+}
+
+// WithAge returns a copy that creates the topic with this limit on the age of its messages.
+// An existing topic keeps its settings.
+func (t Topic[T]) WithAge(age time.Duration) Topic[T] {
+	t.age = seconds(age)
+	return t
+}
+
+// RemoveIdle returns a copy that creates a topic which is removed once it is empty and unused.
+// It needs WithAge. An existing topic keeps its settings.
+func (t Topic[T]) RemoveIdle() Topic[T] {
+	t.removeIdle = true
 	return t
 }
 

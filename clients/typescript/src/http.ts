@@ -52,7 +52,7 @@ export function isTemporary(error: unknown): error is FolkmootError {
 export interface Request extends CallOptions {
   method: "GET" | "PUT" | "POST" | "DELETE";
   path: string;
-  query?: Record<string, string | number | bigint | undefined>;
+  query?: Record<string, string | number | bigint | boolean | undefined>;
   headers?: Record<string, string>;
   body?: string;
   /** Safe to send again if the outcome is unknown, as every GET is. */

@@ -1,6 +1,6 @@
 import { Transport, hasCode, segment, type ClientOptions, type Request } from "./http.js";
 import { Lease, type Grant, type LeaseOptions } from "./lease.js";
-import { Counter, Election, SharedMap, Topic } from "./resources.js";
+import { Counter, Election, SharedMap, Topic, type TopicOptions } from "./resources.js";
 import type { ValueOptions } from "./values.js";
 
 export { FolkmootError, type CallOptions, type ClientOptions } from "./http.js";
@@ -68,8 +68,9 @@ export class Client {
     return new Counter(this.#transport, `counters/${segment(name)}`);
   }
 
-  topic<T = unknown>(name: string, options: ValueOptions = {}): Topic<T> {
-    return new Topic(this.#transport, `topics/${segment(name)}`, options);
+  topic<T = unknown>(name: string, options: TopicOptions = {}): Topic<T> {
+    const settings = { age: options.ageMs && options.ageMs / 1000, remove_idle: options.removeIdle };
+    return new Topic(this.#transport, `topics/${segment(name)}`, options, settings);
   }
 }
 

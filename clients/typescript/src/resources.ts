@@ -19,6 +19,14 @@ export interface PrefixOptions extends CallOptions {
   prefix?: string | undefined;
 }
 
+/** `ageMs` and `removeIdle` apply to a new topic. An existing topic keeps its settings. */
+export interface TopicOptions extends ValueOptions {
+  /** Keep each message for at most this time. */
+  ageMs?: number | undefined;
+  /** Remove the topic once it is empty and unused. This needs `ageMs`. */
+  removeIdle?: boolean | undefined;
+}
+
 export type Item<T> = { key: string; value: T };
 export type Leader<T> = { token: number; value: T };
 export type MapEvent<T> =
@@ -43,6 +51,7 @@ abstract class Resource {
     /** @internal */ protected readonly transport: Transport,
     /** @internal */ protected readonly path: string,
     /** @internal */ protected readonly values: ValueOptions = {},
+    /** @internal */ protected readonly settings: Request["query"] = {},
   ) {}
 
   /** @internal */
@@ -174,12 +183,13 @@ export class Topic<T> extends Resource {
   /** Returns the message's revision. */
   async publish(value: T, options: WriteOptions = {}): Promise<number> {
     const request = { method: "POST", path: "/messages", body: encode(value, this.values) } as const;
-    return (await this.send<Written>(request, options)).revision;
+    return (await this.send<Written>({ ...request, query: this.settings }, options)).revision;
   }
 
   /** Yields new messages, or all retained ones after the revision `since`. */
   subscribe(options: CallOptions & { since?: number | undefined } = {}): Events<TopicEvent<T>> {
-    return watch(this.transport, this.events(options, { since: options.since }), (data) => this.decoded(data));
+    const request = this.events(options, { ...this.settings, since: options.since });
+    return watch(this.transport, request, (data) => this.decoded(data));
   }
 }
 

@@ -137,6 +137,21 @@ describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
     assert.deepEqual(seen, ["ready", 1, 2, 3]);
   });
 
+  it("a topic's settings reach the gateway", async (t) => {
+    const [server, urls] = [await proxy(t), []];
+    server.on("request", ({ url }) => url.includes("/topics/") && urls.push(url));
+    const topic = new Client(server.url).topic(unused(), { ageMs: 90_500, removeIdle: true });
+    await topic.publish(1);
+    const events = topic.subscribe({ since: 0 });
+    assert.equal((await events.next()).value.value, 1);
+    await events.return();
+    assert(urls.length >= 2);
+    for (const url of urls) assert.match(url, /age=90\.5&remove_idle=true/);
+    for (const invalid of [{ removeIdle: true }, { ageMs: 0 }]) {
+      await assert.rejects(client.topic(unused(), invalid).publish(1), /\bage\b/);
+    }
+  });
+
   it("election", async () => {
     const [election, watching] = [client.election(unused()), new AbortController()];
     const events = election.watch({ signal: watching.signal });
