@@ -153,11 +153,11 @@ def _failing(name: str, failures: list[Failure]) -> Finding:
 
 
 def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
-    cause = "behind a job with their key"
+    wait = f"{figures['blocked_age']:,.0f} s behind a job with their key"
     if (figures["running_age"] or 0) >= figures["blocked_age"]:
-        cause = f"while a job has been running for {figures['running_age']:,.0f} s"
-    text = f"queue {name!r}: ready jobs ({figures['ready']:,}) have waited up to "
-    text += f"{figures['ready_age']:,.0f} s {cause}"
+        wait = f"{figures['ready_age']:,.0f} s while a job has been running for "
+        wait += f"{figures['running_age']:,.0f} s"
+    text = f"queue {name!r}: ready jobs ({figures['ready']:,}) have waited up to {wait}"
     quoted = shlex.quote(name)
     advice = (
         f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "

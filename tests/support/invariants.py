@@ -966,6 +966,9 @@ def _(it: QueueMachine) -> None:
     assert len(ready) == it._order.ready_count
     free = [(one.due, one.id) for one in it._items.values() if one.is_free]
     assert sorted(free) == _keys(it._order._by_age)
+    after_delay = [one for one in it._items.values() if one.older and one.older.is_delayed]
+    held_up = [(one.due, one.id) for one in after_delay if one.is_free]
+    assert sorted(held_up) == _keys(it._order._held_up)
     assert it._started.keys() <= it._delivered.keys()
     assert not (ready and it._waits) or len(it._delivered) >= queue_machine.DELIVERED_MAX
     taken = {

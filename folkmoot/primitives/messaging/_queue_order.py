@@ -66,6 +66,7 @@ class QueueOrder:
     - `_oldest` and `_youngest` hold the two ends of each key's linked list of items.
     - `_by_age` holds the due time and ID of each free item. For each key with several items,
       `_behind` holds the number of items after the first.
+    - `_held_up` is the part of `_by_age` whose items directly follow a delayed one with their key.
     """
 
     def __init__(self) -> None:
@@ -73,6 +74,7 @@ class QueueOrder:
         self._oldest: MutableMapping[str, Item] = {}
         self._youngest: MutableMapping[str, Item] = {}
         self._by_age: SortedKeys[tuple[int, int]] = SortedKeys()
+        self._held_up: SortedKeys[tuple[int, int]] = SortedKeys()
         self._behind: MutableMapping[str, int] = {}
         self.ready_count = 0
         """The size of `_ready`."""
@@ -91,14 +93,10 @@ class QueueOrder:
         first = self._by_age.first()
         return None if first is None else first[0]
 
-    def longest_free(self) -> int | None:
-        """Return the ID of the item awaiting delivery that has been due longest, or None."""
-        first = self._by_age.first()
-        return None if first is None else first[1]
-
-    def waits_for_delay(self, item: Item) -> bool:
-        """Return whether the item has a key, and the oldest item with that key is delayed."""
-        return bool(item.key) and self._oldest[item.key].is_delayed
+    def held_up_since(self) -> int | None:
+        """Return the earliest due time of the free items that follow a delayed one, or None."""
+        first = self._held_up.first()
+        return None if first is None else first[0]
 
     def behind(self, item: Item) -> int:
         """Return the number of later items with this item's key, or 0 if it is not the oldest."""
@@ -123,17 +121,27 @@ class QueueOrder:
         if self._is_first(item):
             self._ready.add(item.rank())
             self.ready_count += 1
+        else:
+            self._update_held_up(item)
 
     def take(self, item: Item) -> None:
         """Mark an item as no longer awaiting delivery.
 
         The item still blocks later items with its key until `leave` is called.
         """
+        item.is_free = False
+        self._by_age.remove((item.due, item.id))
         if self._is_first(item):
             self._ready.remove(item.rank())
             self.ready_count -= 1
-        self._by_age.remove((item.due, item.id))
-        item.is_free = False
+        else:
+            self._update_held_up(item)
+
+    def set_delayed(self, item: Item, *, is_delayed: bool) -> None:
+        """Record that an item's delay has started or ended."""
+        item.is_delayed = is_delayed
+        if item.younger is not None:
+            self._update_held_up(item.younger)
 
     def enter(self, item: Item) -> None:
         """Link an item into the list for its key, if it has one. Call this before `free`."""
@@ -151,6 +159,7 @@ class QueueOrder:
             self._youngest[key] = item
         else:
             younger.older = item
+            self._update_held_up(younger)
         if older is None:
             self._oldest[key] = item
             if younger is not None and younger.is_free:
@@ -182,10 +191,17 @@ class QueueOrder:
             del self._oldest[key]
         if younger is not None:
             younger.older = older
+            self._update_held_up(younger)
         elif older is not None:
             self._youngest[key] = older
         else:
             del self._youngest[key]
+
+    def _update_held_up(self, item: Item) -> None:
+        entry = item.due, item.id
+        is_held_up = item.is_free and item.older is not None and item.older.is_delayed
+        if is_held_up != (self._held_up.last_up_to(entry) == entry):
+            (self._held_up.add if is_held_up else self._held_up.remove)(entry)
 
     def _is_first(self, item: Item) -> bool:
         """Return whether the item has no key, or is the oldest item with its key."""

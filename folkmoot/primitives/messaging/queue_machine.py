@@ -492,10 +492,9 @@ class QueueMachine(ConfigurableMachine):
             "oldest_running_ms": _age(now_ms, self._started.get(next(iter(self._delivered), 0))),
         }
 
-    def is_blocked_by_delay(self) -> bool:
-        """Return whether the oldest ready job waits for a delayed job with its key."""
-        job = self._order.longest_free()
-        return job is not None and self._order.waits_for_delay(self._items[job])
+    def held_up_ms(self, now_ms: int) -> int | None:
+        """Return the longest wait of a ready job that follows a delayed job with its key."""
+        return _age(now_ms, self._order.held_up_since())
 
     @query
     def status(self, context: QueryContext) -> tuple[QueueFigures, list[BlockerRow]]:
@@ -840,7 +839,7 @@ class QueueMachine(ConfigurableMachine):
             self._order.free(item)
 
     def _start_delay(self, context: Context | RestoreContext, item: Item) -> None:
-        item.is_delayed = True
+        self._order.set_delayed(item, is_delayed=True)
         self._delayed += 1
         self._due.add((item.due, item.id))
         context.set_deadline(str(item.id), item.due)
@@ -848,7 +847,7 @@ class QueueMachine(ConfigurableMachine):
     def _end_delay(self, item: Item) -> None:
         self._due.remove((item.due, item.id))
         self._delayed -= 1
-        item.is_delayed = False
+        self._order.set_delayed(item, is_delayed=False)
 
     def _fail(
         self, context: Context, item: Item, delay_ms: int, is_hopeless: bool, reason: str

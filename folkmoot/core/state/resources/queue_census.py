@@ -80,7 +80,7 @@ class QueueCensus:
 
     def _store(self, name: str, machine: Any, now_ms: int) -> None:
         figures = machine.figures(now_ms)
-        blocked_ms = _blocked_ms(figures, by_delay=machine.is_blocked_by_delay())
+        blocked_ms = _blocked_ms(figures, machine.held_up_ms(now_ms))
         for figure in _TALLIES:
             if figures[figure]:
                 self._columns[figure][name] = figures[figure]
@@ -90,7 +90,7 @@ class QueueCensus:
                 self._columns[figure][name] = age_ms - now_ms
 
 
-def _blocked_ms(figures: Mapping[str, Any], *, by_delay: bool) -> int | None:
+def _blocked_ms(figures: Mapping[str, Any], by_delay_ms: int | None) -> int | None:
     """Estimate how long a queue's ready jobs have been held up by other jobs, or return None.
 
     A job is held up by an earlier job with the same key, or by running jobs that occupy the
@@ -98,8 +98,8 @@ def _blocked_ms(figures: Mapping[str, Any], *, by_delay: bool) -> int | None:
     """
     ready_ms: int | None = figures["oldest_ready_ms"]
     running_ms: int | None = figures["oldest_running_ms"]
-    if ready_ms is not None and running_ms is not None and not by_delay:
-        return min(ready_ms, running_ms)
+    if ready_ms is not None and running_ms is not None:
+        return max(min(ready_ms, running_ms), by_delay_ms or 0)
     return ready_ms if figures["blocked"] else None
 
 

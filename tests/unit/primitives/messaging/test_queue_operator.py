@@ -7,6 +7,7 @@ import folkmoot
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.testing import MachineHarness
+from folkmoot.views.queues import diagnose_queues
 from tests.releases.old_store import on_old_store
 
 
@@ -142,3 +143,29 @@ def test_dropped_letters_are_counted_and_logged_once(level, monkeypatch, caplog)
     on_old_store(program, level=level)
     lines = [text for text in caplog.messages if "dead letters" in text]
     assert [text.partition("'q' deleted ")[2].split()[0] for text in lines] == ["1", "3"]
+
+
+@pytest.mark.parametrize("cause", ["delay", "retry"])
+def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause):
+    async def program(cluster):
+        async def warnings():
+            found = await diagnose_queues(cluster.client.admin)
+            return [one.text for one in found if one.topic == "blocked jobs"]
+
+        queue = cluster.queue("q")
+        for _ in range(2):
+            await queue.put("backlog")
+        await anyio.sleep(10)
+        job = await queue.put("first", key="k", priority=1, delay=999 if cause == "delay" else 0)
+        await queue.put("blocked", key="k")
+        if cause == "retry":
+            await (await queue.obtain()).fail(delay=999)
+        await anyio.sleep(61)
+        async with queue.take():
+            assert await warnings() == [
+                "queue 'q': ready jobs (2) have waited up to 61 s behind a job with their key"
+            ]
+            await queue.discard(job)
+            assert await warnings() == []
+
+    run(program)
