@@ -30,10 +30,11 @@ from folkmoot.core.errors import (
 from folkmoot.core.server.hangs.watch import logging_hangs
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.backups.backup_file import BackupResource, BackupWriter
+from folkmoot.core.storage.backups.backup_file import COUNTS_DOWNTIME, BackupResource, BackupWriter
 from folkmoot.core.storage.backups.encrypted_backup import encrypting
 from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import PublicKey
+from folkmoot.core.storage.layout import COUNT_DOWNTIME
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.version import __version__
 from folkmoot.offline.member import any_member, replayed, stopped_member
@@ -239,7 +240,8 @@ def saved_offline(
         writer = file.begin(archive.encoded, archive.public_key, archive.file_keys)
         _copy(reporter, file, archive, writer)
         counted = anyio.run(read_back, writer)
-        file.finish(writer, f"{creator()}, from {directory}", counted)
+        setting = COUNTS_DOWNTIME if (directory / COUNT_DOWNTIME).exists() else ""
+        file.finish(writer, f"{creator()}, from {directory}{setting}", counted)
         is_erased = not member.store.snapshot.unerased_files(member.store.compaction.index)
         yield Saved(
             path, writer, counted, file.public, entries, left_out, is_erased if erase else None

@@ -25,7 +25,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.snapshot.backups import READ_BYTES_MAX, SILENCE_S
-from folkmoot.core.storage.backups.backup_file import BackupWriter
+from folkmoot.core.storage.backups.backup_file import COUNTS_DOWNTIME, BackupWriter
 from folkmoot.offline import backup
 from folkmoot.offline.backup import NoRoomToSave as NoRoomToSave
 from folkmoot.offline.backup import Saved as Saved
@@ -79,8 +79,11 @@ async def _save_once(
             await talk.ask("snapshot_end")
         found = await read_back(writer)
         cluster = view.best.get("cluster")
+        setting = COUNTS_DOWNTIME if ready.get("count_downtime") else ""
         file.finish(
-            writer, f"{creator()}, from node {leader.node_id} of cluster {cluster!r}", found
+            writer,
+            f"{creator()}, from node {leader.node_id} of cluster {cluster!r}{setting}",
+            found,
         )
     return Saved(path, writer, found, file.public, is_erased=ready["erased"] if erase else None)
 

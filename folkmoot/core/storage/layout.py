@@ -77,7 +77,7 @@ OPENED_AT_STARTUP = (LOCK, MANIFEST, HARD_STATE, APPLIED, OUTCOMES)
 """A server needs read and write access to these, and to the files that the manifest lists."""
 NEEDED_FOR_REPLAY = (HARD_STATE, KNOWN_FAULTS, APPLIED, OUTCOMES)
 """A copy of the directory includes these, besides the manifest and the files that it lists."""
-WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR)
+WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR, COUNT_DOWNTIME)
 """The top-level names that a restore creates, and may remove after an interrupted attempt."""
 
 

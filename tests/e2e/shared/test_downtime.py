@@ -11,6 +11,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.server import server
 from folkmoot.system.boot_id import boot_id
+from tests.support.cli.runner import cli
 
 pytestmark = pytest.mark.skipif(not boot_id(), reason="needs a boot ID")
 
@@ -76,6 +77,25 @@ def test_the_directory_remembers_and_counts_each_period_once(directory, caplog):
     assert directory.running(after=0.4 * HOUR, count_downtime=False) == ALL
     assert directory.running(after=0.1 * HOUR) == set()
     assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize("is_counted", [True, False])
+@pytest.mark.parametrize(
+    "save",
+    [
+        "snapshot save backup.fm --data old",
+        "snapshot save backup.fm --data old --before 3",
+        pytest.param("--url shared://./old snapshot save backup.fm", marks=pytest.mark.slow),
+    ],
+)
+def test_a_backup_keeps_the_setting(directory, monkeypatch, save, is_counted):
+    monkeypatch.chdir(directory.path.parent)
+    with folkmoot.sync.open("./old", count_downtime=is_counted) as cluster:
+        cluster.counter("runs").add()
+    cli(save)
+    cli("snapshot restore backup.fm --embedded --data-dir data")
+    directory.start_durations()
+    assert directory.running(after=2 * HOUR) == (set() if is_counted else ALL - {"leased"})
 
 
 def test_without_the_option_durations_pause_with_one_warning(directory, caplog):
