@@ -21,6 +21,7 @@ from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.server.replay import EntryFault, restart_after
 from folkmoot.core.server.startup import quorums_of, restored
+from folkmoot.core.state.apply_results import Found
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.machine_faults.votes import Reports, decode_findings
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -67,13 +68,18 @@ def _acknowledged_end(reporter: Reporter, member: StoppedMember, index: int) -> 
     if not (is_timeout or has_dissent):
         return restart
     verdict, members = _verdict(member, index)
+    # Use each member's first report, because it may repeat that after a restart.
+    startups = {found.node_id: found.startup_index for found, _ in reversed(votes)}
     # A member that did not vote may have applied the entry successfully, and then stopped. Treat it
     # like a member that reported success.
-    if has_dissent or members - {node_id for node_id, _ in votes}:
+    if has_dissent or members - startups.keys():
         return verdict
     if len(members) == 1:
         return restart
-    if restart > index:  # a hang causes an election, so a new term does not imply a restart
+    if any(startup is not None and startup >= index for startup in startups.values()):
+        return verdict  # the call timed out in a replay, and may have succeeded the first time
+    # Below STARTUP_INDEX_LEVEL, a restart looks the same as the election that a hang causes.
+    if restart > index and None in startups.values():
         reporter.notice(
             f"every member interrupted entry {index}. If that happened in the replay after a power "
             f"cut, pass --before {restart} to include the writes from before the power cut"
@@ -81,14 +87,14 @@ def _acknowledged_end(reporter: Reporter, member: StoppedMember, index: int) -> 
     return index
 
 
-def _votes(store: LogStore, index: int) -> Iterator[tuple[int, Fault]]:
-    """Yield every outcome that was reported for an entry, with the reporting member's ID."""
+def _votes(store: LogStore, index: int) -> Iterator[tuple[Found, Fault]]:
+    """Yield every outcome that was reported for an entry, with the report that contains it."""
     for batch in store.batches(store.compaction.index + 1):
         for group in batch.groups if batch.flags & FLAG_FINDINGS else ():
             if group.kind == Kind.FINDINGS:
                 with suppress(RemoteProtocolError):
                     found = decode_findings(group.payload)
-                    yield from ((found.node_id, one) for one in found.faults if one.index == index)
+                    yield from ((found, one) for one in found.faults if one.index == index)
 
 
 def _verdict(member: StoppedMember, index: int) -> tuple[int, set[int]]:

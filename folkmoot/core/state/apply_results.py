@@ -129,6 +129,8 @@ class Found:
 
     Every server tries to serialize them when it applies the report, so all get the same outcome.
     """
+    startup_index: int | None = None
+    """The reporting server's last log index when it started, if the report includes that."""
 
 
 @lazy_attrs.frozen

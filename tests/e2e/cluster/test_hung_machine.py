@@ -218,6 +218,25 @@ def test_a_rescue_includes_what_an_outvoted_member_acknowledged(members):
 
 
 @rotating
+def test_a_rescue_includes_what_was_acknowledged_before_a_power_cut(members):
+    cluster, *servers = members
+    assert [add(cluster, 2), add(cluster, 4)] == [3, 7]
+    for server in servers:
+        server.kill()
+        for unsynced in "outcomes", "applied":
+            (directory_of(server) / unsynced).unlink(missing_ok=True)
+    set_hang("add2", "sleep")
+    for server in servers:
+        server.start()
+    wait_until(lambda: all("is broken" in one.log_path.read_text() for one in servers))
+    for server in servers:  # a member forwards its report before its clients' commands
+        with connect(server) as client:
+            client.counter("other").add(timeout=40)
+    set_hang("add2", None)
+    assert rescued(cluster, directory_of(servers[-1])) == 7
+
+
+@rotating
 def test_a_killed_member_does_not_time_out_what_it_has_applied(members):
     cluster, leader, *_ = members
     assert add(cluster, 2) == 3

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import math
 
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.machine_faults.votes import SETTLED_MS, Findings
+from folkmoot.core.state.machine_faults.votes import SETTLED_MS, STARTUP_INDEX_LEVEL, Findings
 
 
 class FaultReporter:
@@ -31,7 +32,9 @@ class FaultReporter:
     def turn(self, now: float) -> None:
         """Queue this member's fault report for the log, if one is due."""
         if not self.findings.is_quiet and self._may_report:
-            found = self.findings.next_report(now)
+            level = level_of(self._local.multiplexer.levels, PROGRAM)
+            startup_index = self._startup_index if level >= STARTUP_INDEX_LEVEL else None
+            found = self.findings.next_report(now, startup_index)
             if found is not None:
                 self._outstanding.add_findings(found)
 

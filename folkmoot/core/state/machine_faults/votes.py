@@ -41,6 +41,8 @@ they are applied, and a server that followed a wrong verdict stops, as B does.
 Whether a call times out depends on a member's speed, so a member may acknowledge a write and then
 be outvoted. A member that only follows a verdict of a timeout does not report it. A missing report
 thus tells a rescue that writes up to the verdict may have been acknowledged (`offline/rescue.py`).
+So does a timeout of an entry that was in the member's log at startup, because a power cut can erase
+the record that the call had succeeded.
 
 A machine can also fail to serialize during compaction, which each server runs at a different index.
 The server then names the resource in a FINDINGS entry, and all members try to serialize the machine
@@ -94,6 +96,8 @@ FAULTS_MAX = 128
 """The most faults in one FINDINGS entry, about 64 KiB."""
 REMIND = 10
 """While no majority agrees on a fault, a server repeats its report every REMIND * `retry_s`."""
+STARTUP_INDEX_LEVEL = 8
+"""From this feature level, a report of a timeout includes `Found.startup_index`."""
 
 Key = tuple[int, int]
 """Identifies a possible machine fault on which servers vote: (log index, resource ID)."""
@@ -101,13 +105,20 @@ Quorums = Sequence[Collection[NodeId]]
 """One set of voters, or the two of a joint configuration: a majority of each must agree."""
 
 
-def encode_findings(node_id: int, faults: Sequence[Fault], unsaved: Sequence[int] = ()) -> Group:
+def encode_findings(
+    node_id: int,
+    faults: Sequence[Fault],
+    unsaved: Sequence[int] = (),
+    startup_index: int | None = None,
+) -> Group:
     """Encode a server's report on machine faults as a FINDINGS entry.
 
     A `Fault` with an empty error says that the machine did not fail on this server. `unsaved` has
     the IDs of the resources that the server could not serialize.
     """
     found = [node_id, [fault.pack() for fault in faults], list(unsaved)]
+    if startup_index is not None and any(fault.is_timeout for fault in faults):
+        found.append(startup_index)
     return Group(Kind.FINDINGS, 1, pack(found))
 
 
@@ -115,13 +126,13 @@ def decode_findings(payload: bytes) -> Found:
     """Decode a FINDINGS payload. Raises RemoteProtocolError if it is malformed."""
     fields = unpack(payload)
     try:
-        node_id, faults, unsaved = fields
+        node_id, faults, unsaved, *startup_index = fields
         found = [Fault.unpack(fault) for fault in faults]
-        if {int} != {*map(type, [node_id, *unsaved])}:
+        if {int} != {*map(type, [node_id, *unsaved, *startup_index])}:
             raise TypeError("a field is of another type")
+        return Found(node_id, found, unsaved, *startup_index)
     except (TypeError, ValueError) as error:
         raise RemoteProtocolError(f"FINDINGS is [node id, faults, resources]: {error}") from error
-    return Found(node_id, found, unsaved)
 
 
 @lazy_attrs.define
@@ -361,7 +372,7 @@ class Findings:
         """Make pending fault reports due at once, as the previous leader may have lost them."""
         self._report_at = 0.0
 
-    def next_report(self, now: float) -> Group | None:
+    def next_report(self, now: float, startup_index: int | None = None) -> Group | None:
         """Return the entry to propose now, if any. Findings are retried until they are applied."""
         if now < self.deadline():
             return None
@@ -376,7 +387,7 @@ class Findings:
             self._report_at = now + self.retry_s
         self._remind_at = now + REMIND * self.retry_s
         faults, unsaved = [self._unreported[key] for key in keys], list(self._unsaved)
-        return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX])
+        return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX], startup_index)
 
     def deadline(self) -> float:
         """Return the time at which `next_report` will next return an entry."""

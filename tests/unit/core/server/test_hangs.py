@@ -11,6 +11,7 @@ import pytest
 import folkmoot
 from folkmoot.core.client.client import Client
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
 from folkmoot.core.replica.maintenance.rescue import RescueKeeper
 from folkmoot.core.server.hangs import watch
 from folkmoot.core.server.hangs.limit import CallLimit
@@ -19,7 +20,7 @@ from folkmoot.core.state.apply_results import Found
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.machine_faults.hung_queries import RESEND_S, HungQueries
-from folkmoot.core.state.machine_faults.votes import Findings
+from folkmoot.core.state.machine_faults.votes import Findings, decode_findings
 from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support import hanging
@@ -225,6 +226,16 @@ def test_only_a_member_that_saw_a_timeout_adds_its_vote_to_the_verdict(is_observ
     findings.applied(Mock(failed=[Mock(fault=fault)], found=votes), {}, [{1, 2, 3}])
     assert (findings.next_report(0) is not None) == is_observed
     assert not findings.is_open
+
+
+@pytest.mark.parametrize(("level", "startup_index"), [(7, None), (8, 9)])
+def test_a_report_of_a_timeout_keeps_its_old_format_below_level_8(level, startup_index):
+    fault, findings = Fault(7, 3, "'add'", "raised MachineTimeout"), Findings(1, 1.0, 0)
+    findings.applied(Mock(failed=[Mock(fault=fault)], found=[]), {}, [{1, 2, 3}])
+    local = Mock(raft=Mock(last_index=9), multiplexer=Mock(index=9, levels={"": level}))
+    sent = []
+    FaultReporter(local, findings, Mock(add_findings=sent.append)).turn(0)
+    assert decode_findings(sent[0].payload) == Found(1, [fault], [], startup_index)
 
 
 def test_the_rescue_folder_keeps_the_log_up_to_the_verdict():
