@@ -67,6 +67,7 @@ RELEASES = {
         (
             "a watch does not decide a resource's settings",
             "a lease's grant ends when all of its calls give up",
+            "complete rescues after a power cut",
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
