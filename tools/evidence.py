@@ -104,6 +104,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     ),
     "thorough": _tests,
     "contract": _tests,
+    "outcomes": _tests,
     "misbehaviour": _tests,
     "machines": _tests,
     "web": _tests,
@@ -113,6 +114,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     "shared": lambda table: (
         f"{table['faults']} faults, {table['acknowledged increments']} increments"
     ),
+    "procedures": lambda table: f"{table['sequences passed']} sequences",
     "namespaces": lambda table: f"{len(table.rows)} faults",
     "balancer": lambda table: f"{len(table.rows)} scenarios, {table.total('locks')} locks",
     "soak": lambda table: (
