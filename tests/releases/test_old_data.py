@@ -128,7 +128,7 @@ async def snapshot(*arguments):
 
 
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"} <= {*ARCHIVES}
+    assert {f"0.{minor}.0" for minor in range(1, 10)} <= {*ARCHIVES}
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
