@@ -45,7 +45,7 @@ class Operator:
     def _raise_quota(self, warning, *commands):
         self._run(commands[-1].replace(" N", f" {3 * warning['max']}"))
 
-    def _delete_resources(self, warning, preview):
+    def _delete_resources(self, warning, preview, *_):
         assert all(row["name"].startswith("visits/") for row in self._run(preview))
         self._run(preview.replace("--dry-run", "--yes"))
 
@@ -54,7 +54,7 @@ class Operator:
             if client := self._applications.leaked_clients.pop(row["name"], None):
                 client.close()
 
-    def _revoke_leases(self, warning, listing, revoke):
+    def _revoke_leases(self, warning, listing, revoke, *_):
         for row in self._run(listing):
             if row["label"] == warning["client"]:
                 self._run(revoke.replace("NUMBER", str(row["number"])))
