@@ -25,6 +25,7 @@ pytestmark = pytest.mark.timeout(120)
 
 @pytest.mark.rotating
 def test_the_driver_passes_the_test_suite_of_tooz(folkmoot_servers: Servers) -> None:
+    pytest.importorskip("sysv_ipc", reason="tooz's tests import it, and it has no wheel here")
     found = importlib.util.find_spec("tooz.tests.test_coordination")
     assert found is not None
     assert found.origin is not None
