@@ -419,7 +419,7 @@ class Pipeline:
                 head, by_name = target.head_with_claim(command.claim, fenced=command.fenced)
             if command.keeps_place:
                 if self._may_be_recreated(target):
-                    head, by_name = target.head_by_name(), True
+                    head, by_name = target.head_by_name(fenced=command.fenced), True
             elif by_name:
                 target.named_by = command.number
             size_bytes += len(command.body) + len(head) + command.surplus

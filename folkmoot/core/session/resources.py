@@ -204,7 +204,7 @@ class Target:
             heads = self._heads = plain, FENCED_HEAD + plain[1:], reference
         return heads[1] if fenced else heads[0]
 
-    def head_by_name(self, claim: CodecClaim | None = None, *, fenced: bool = False) -> bytes:
+    def head_by_name(self, claim: CodecClaim | None = None, *, fenced: bool) -> bytes:
         """Return an operation's array header and a reference by name, even if the ID is known."""
         return self._pack(self._reference(claim), fenced=fenced)
 

@@ -10,6 +10,7 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConditionFailed, RemoteProtocolError, ResourceDeleted
 from folkmoot.core.protocol.client_frames import PART_BYTES
+from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, PROBE_INTERVAL_S, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.resources import Targets
@@ -352,7 +353,8 @@ def test_a_refusal_ends_no_target_that_has_made_its_resource_anew(
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])
-def test_an_undo_goes_by_name_only_after_an_unanswered_request_by_name(is_adopted):
+@pytest.mark.parametrize("lease", [None, LeaseScope(None, None, 3, bytes(16), 1)])
+def test_an_undo_goes_by_name_only_after_an_unanswered_request_by_name(is_adopted, lease):
     pipeline, target = pipeline_of(), unopened()
     if is_adopted:
         pipeline.adopt(commands("a", target), 7, 0.0)
@@ -360,10 +362,10 @@ def test_an_undo_goes_by_name_only_after_an_unanswered_request_by_name(is_adopte
         pipeline.issue(*commands("a", target))
         send(pipeline)
     target.learn(5)
-    undos = [Withdraw(one, "w", ()) for one in (target, Targets().directory)]
+    undos = [Withdraw(one, "w", (), lease) for one in (target, Targets().directory)]
     for undo in undos:
         pipeline.issue(undo)
-    send(pipeline)
+    assert send(pipeline) == ["ww"]
     assert [one.by_name for one in undos] == [True, False]
 
 

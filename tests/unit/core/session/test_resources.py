@@ -233,8 +233,8 @@ def test_a_claim_is_sent_unless_it_is_known_to_hold(is_settled, claim, is_sent):
 def test_the_declared_codec_is_the_default_claim():
     target = with_codecs().make("n", "map", 1, {})
     target.codec.declared = "json"
-    assert claim_in(target.head_by_name()) == CodecClaim("json")
-    assert claim_in(target.head_by_name(CodecClaim("bytes"))) == CodecClaim("bytes")
+    assert claim_in(target.head_by_name(fenced=False)) == CodecClaim("json")
+    assert claim_in(target.head_by_name(CodecClaim("bytes"), fenced=False)) == CodecClaim("bytes")
 
 
 @pytest.mark.parametrize("end", [Target.leave, Target.forget])
