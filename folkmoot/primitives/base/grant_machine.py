@@ -36,7 +36,7 @@ from folkmoot.core.errors import LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.contract.signature import DURATION_MAX_MS, Between, Size
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQueue
+from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQueue, records_calls
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
 
 PARTIES_LISTED_MAX = 1000
@@ -124,7 +124,7 @@ class HeldMachine(WatchedMachine):
             The fencing token, or 0 if nothing was granted yet.
         """
         if context.folkmoot_attempt is not None and (
-            repeated := self._grants.repeat(context, request, timeout_ms, part)
+            repeated := self._repeat_claim(context, request, timeout_ms, part)
         ):
             return repeated.token
         value = label.encode()
@@ -153,6 +153,16 @@ class HeldMachine(WatchedMachine):
             return 0
         self.granted(context, [claim])
         return claim.token
+
+    def _repeat_claim(
+        self, context: Context, request: int, timeout_ms: int | None, part: int = 1
+    ) -> Claim | None:
+        """Continue a lease's claim (see `GrantQueue.repeat`)."""
+        claim = self._grants.repeat(context, request, timeout_ms, part)
+        if claim is not None and not claim.token and timeout_ms == 0 and records_calls(context):
+            # The caller takes this reply as final, so no grant may come before the deadline fires.
+            self._end(context, claim)
+        return claim
 
     def _give_up_inherited(self, context: Context) -> None:
         """Release the unused grants that another session has handed over to the calling session.

@@ -329,7 +329,7 @@ class GrantQueue:
             )
         context.accept()
         call_id, others = context.folkmoot_attempt, _other_calls(context, claim)
-        has_room = len(others) < (CALL_IDS_MAX if _records_calls(context) else 1)
+        has_room = len(others) < (CALL_IDS_MAX if records_calls(context) else 1)
         claim.call_ids = (*others, call_id) if call_id and claim.call_ids and has_room else ()
         if claim.token:
             self.remind(context, claim)
@@ -670,14 +670,15 @@ def _provisional(context: Context) -> ProvisionalClaims | None:
     return getattr(context, "folkmoot_provisional", None)
 
 
-def _records_calls(context: Context) -> bool:
+def records_calls(context: Context) -> bool:
+    """Return whether `CALL_IDS_LEVEL` is active."""
     claims = _provisional(context)
     return claims is not None and claims.level >= CALL_IDS_LEVEL
 
 
 def _other_calls(context: Context, claim: Claim) -> tuple[int, ...]:
     """Return a claim's call IDs, without that of the current call or the polls that it follows."""
-    ignored = WILL_CONFIRM_BIT if _records_calls(context) else 0
+    ignored = WILL_CONFIRM_BIT if records_calls(context) else 0
     current = (context.folkmoot_attempt or 0) | ignored
     return tuple(one for one in claim.call_ids if one | ignored != current)
 

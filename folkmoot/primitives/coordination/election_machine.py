@@ -108,7 +108,7 @@ class ElectionMachine(HeldMachine):
         that leadership.
         """
         if context.folkmoot_attempt is not None and (
-            claim := self._grants.repeat(context, request, timeout_ms)
+            claim := self._repeat_claim(context, request, timeout_ms)
         ):
             if claim.token and claim.value != value:
                 self.proclaim(context, claim.token, value)

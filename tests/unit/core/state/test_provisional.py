@@ -201,3 +201,13 @@ def test_a_lease_keeps_a_grant_while_a_call_may_rely_on_it(log, requests, withdr
         assert holders(log) == [lease]
         client.do(LOCK, "withdraw", request, fence=scope(lease, call_id))
     assert holders(log) == ([] if is_freed else [lease])
+
+
+@pytest.mark.parametrize(("log", "is_granted"), [(7, True), (8, False)], indirect=["log"])
+def test_a_lease_stops_waiting_as_soon_as_a_call_without_a_wait_is_refused(log, is_granted):
+    client, request = log.client(), 1 << 61 | 7
+    lease = open_lease(client)
+    client.do(LOCK, "acquire", 1, None)
+    client.do(LOCK, "acquire", request, None, fence=scope(lease, 1))
+    client.send([LOCK, "acquire", [request, 0], scope(lease, 2)], [LOCK, "withdraw", [1]])
+    assert holders(log) == ([lease] if is_granted else [])
