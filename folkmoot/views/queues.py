@@ -153,11 +153,11 @@ def _failing(name: str, failures: list[Failure]) -> Finding:
 
 
 def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
-    wait = f"{figures['blocked_age']:,.0f} s behind a job with their key"
+    wait = f"have waited up to {figures['blocked_age']:,.0f} s behind a job with their key"
     if (figures["running_age"] or 0) >= figures["blocked_age"]:
-        wait = f"{figures['ready_age']:,.0f} s while a job has been running for "
-        wait += f"{figures['running_age']:,.0f} s"
-    text = f"queue {name!r}: ready jobs ({figures['ready']:,}) have waited up to {wait}"
+        wait = f"({figures['ready']:,}) have waited up to {figures['ready_age']:,.0f} s "
+        wait += f"while a job has been running for {figures['running_age']:,.0f} s"
+    text = f"queue {name!r}: ready jobs {wait}"
     quoted = shlex.quote(name)
     advice = (
         f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "

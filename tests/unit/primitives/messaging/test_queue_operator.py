@@ -163,7 +163,7 @@ def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause):
         await anyio.sleep(61)
         async with queue.take():
             assert await warnings() == [
-                "queue 'q': ready jobs (2) have waited up to 61 s behind a job with their key"
+                "queue 'q': ready jobs have waited up to 61 s behind a job with their key"
             ]
             await queue.discard(job)
             assert await warnings() == []
