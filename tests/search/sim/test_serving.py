@@ -192,3 +192,17 @@ def test_after_an_outage_that_outlasts_the_sessions_every_client_is_served_at_on
     )
     simulate(options, script)
     assert served_after_s[0] < LONGEST_S
+
+
+@pytest.mark.every_run
+def test_a_client_may_wait_longer_for_a_silent_server_that_was_recently_slow():
+    def script(world):
+        (member,) = world.members.values()
+        world.scheduler.at(1.5, member.pause)
+        world.scheduler.at(3.4, member.resume)
+        world.scheduler.at(4.5, lambda: world.nemesis.silence([*member.connections]))
+
+    options = Options(
+        seed=1, nodes=1, clients=1, duration_s=10.0, work_rate=20.0, session_timeout_s=6.0
+    )
+    assert simulate(options, script).counts["ServedSoon waited for a slow server"]

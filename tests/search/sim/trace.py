@@ -202,6 +202,8 @@ WITH_LEASES = (
     "wall clock jumps",
 )
 """Additional coverage counters for runs with leases."""
+SLOW_SERVER = "ServedSoon waited for a slow server"
+"""Counts the turns in which a client got more time, because its server was recently slow."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
 """Counters of how often each availability check reached a verdict, instead of being skipped. A
 campaign of many seeds fails unless each is nonzero in at least half of its cluster runs.
@@ -210,7 +212,9 @@ campaign of many seeds fails unless each is nonzero in at least half of its clus
 
 class Trace:
     def __init__(self, scheduler: Scheduler) -> None:
-        self.counts: dict[str, int] = dict.fromkeys((*SOMETIMES, *WITH_LEASES, *APPLIED), 0)
+        self.counts: dict[str, int] = dict.fromkeys(
+            (*SOMETIMES, *WITH_LEASES, *APPLIED, SLOW_SERVER), 0
+        )
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
         self._chunk: list[tuple[Any, ...]] = []

@@ -13,13 +13,14 @@ import attrs
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.types import ConnectionState
 from tests.search.sim.checks import Checker, Step
+from tests.search.sim.trace import SLOW_SERVER
 
 if TYPE_CHECKING:
     from tests.search.sim.client import SimClient
     from tests.search.sim.member import Member
 
 DOUBT_S = 1.25
-"""The longest that a client waits for a silent server before it looks for another."""
+"""The longest that a client waits for a silent server, unless that server was recently slow."""
 ATTEMPT_S = 0.5
 """The time that a reconnecting client is allowed for each unresponsive server, and for its pause
 after it has tried all servers.
@@ -97,6 +98,8 @@ class ServedSoon(Checker):
         elif any("quota of" in why for why in connector.addresses.causes.values()):
             # Remember the quota rejection, because resuming a session clears `causes`.
             self._over_quota.add(client)
+        if served:
+            self._allow_for_slow_server(client, now)
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
@@ -118,6 +121,15 @@ class ServedSoon(Checker):
                 f"{client.name} is {client.core.state.value} after {quiet_s:.2f} quiet seconds: "
                 f"{client.core.connector.describe()}"
             )
+
+    def _allow_for_slow_server(self, client: SimClient, now: float) -> None:
+        """Stop the client's clock while it tolerates twice its server's slowest recent reply."""
+        doubt = client.core.connector.doubt
+        if doubt.is_test_sent and doubt._late_answers:
+            slowest_s = doubt._late_answers[0][1]
+            if DOUBT_S < client.clock.now() - doubt._silent_since < 2 * slowest_s:
+                self._clients[client] = max(self._clients.get(client, 0.0), now - DOUBT_S)
+                self.world.trace.count(SLOW_SERVER)
 
     def _circumstances(self, leader: Member | None) -> Any:
         """Summarize the faults and the leadership.
