@@ -7,6 +7,8 @@ import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from tests.support.polling import wait_until
+
 
 def run_python(*arguments, timeout=50, **options) -> subprocess.CompletedProcess[str]:
     """Run this interpreter and capture its output. The options are those of `subprocess.run`."""
@@ -21,6 +23,13 @@ def paused(pid):
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+def freeze(pid):
+    """Stop a process on Linux, and wait until none of its threads runs."""
+    os.kill(pid, signal.SIGSTOP)
+    # The thread that takes the signal stops the others before itself.
+    wait_until(lambda: "State:\tT" in Path(f"/proc/{pid}/status").read_text())
 
 
 def is_running(pid: int) -> bool:

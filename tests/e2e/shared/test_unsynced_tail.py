@@ -11,6 +11,7 @@ import folkmoot.sync
 from folkmoot.core.errors import StorageError, Unavailable
 from folkmoot.system import receipts
 from tests.support.polling import wait_until
+from tests.support.processes import freeze
 from tests.support.shared import standalone
 
 pytestmark = [
@@ -112,6 +113,7 @@ def test_a_running_client_is_told_why_no_server_starts(shared, caplog):
         cluster.counter("data").add(7)
         synced = segment.read_bytes()
         syncs_in(cluster, lambda _: cluster.lock("a"))
+        freeze(shared.server_pid)  # a running server could notice the replacement, and report that
         segment.unlink()
         segment.write_bytes(synced)
         os.kill(shared.server_pid, signal.SIGKILL)
