@@ -22,14 +22,14 @@ from benchmarks.cluster.fleet_client import TLS_JOINS_PER_S
 from benchmarks.harness import secure
 from benchmarks.harness.processes import client_process, cpu_s, rss_mib
 from benchmarks.harness.report import NAMES, figure, line
-from benchmarks.harness.systems import CLIENT_TIMEOUT_S, NODES, SYSTEMS, Etcd, System
+from benchmarks.harness.systems import NODES, SYSTEMS, Etcd, System
 from folkmoot.system.descriptors import raise_limit
 
 WORKERS_PER_PROCESS = {"folkmoot": 10_000, "etcd": 5_000}
 """Limited by file descriptors: etcd's client connects to every server."""
 PURPOSES = "first", "retry", "leader", "standby", "search"
 SETTLE_S = 120
-"""The longest wait for all standby connections to open."""
+"""The longest wait for all workers to start, and then for their standby connections to open."""
 COLUMNS = {
     "start_s": "All hold a lock, s",
     **{purpose: f"Attempts each: {purpose}" for purpose in PURPOSES},
@@ -51,8 +51,8 @@ def _reports(clients: list[subprocess.Popen[str]], *, ask: bool = True) -> dict[
         assert client.stdout is not None
         if ask:
             print(file=client.stdin, flush=True)
-        if not select.select([client.stdout], [], [], CLIENT_TIMEOUT_S)[0]:
-            raise TimeoutError(f"a client process was silent for {CLIENT_TIMEOUT_S:g} s")
+        if not select.select([client.stdout], [], [], SETTLE_S)[0]:
+            raise TimeoutError(f"a client process was silent for {SETTLE_S} s")
         if not (text := client.stdout.readline()):
             raise RuntimeError(f"a client process exited with status {client.wait()}")
         reports.append(json.loads(text))

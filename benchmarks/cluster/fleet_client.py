@@ -43,7 +43,7 @@ def hold_locks(herd: Herd, count: int, first: int = 0, rate: int = 0) -> None:
     rate, began = rate or (TLS_JOINS_PER_S if herd.credentials else JOINS_PER_S), time.monotonic()
     for number in range(count):
         herd.call_at(began + number / rate, partial(join, first + number))
-    herd.until(lambda: len(holders) == count, count / rate + 30)
+    herd.until(lambda: len(holders) == count, count / rate + 90)
 
 
 def _lacks_standby(client: Client) -> bool:

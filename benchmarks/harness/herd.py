@@ -37,8 +37,8 @@ CHECK_S = 0.05
 BATCH_MAX = 256
 """Timers and sockets take turns in batches of this size, so that neither starves the other."""
 STARTS_MAX = 16
-"""How many new clients begin to connect in each batch. A TLS handshake takes milliseconds, and on
-separate hosts it would not delay the keep-alives of other clients.
+"""How many new clients begin to connect after each batch that leaves no timer overdue. A TLS
+handshake takes milliseconds, and on separate hosts it would not delay other clients' keep-alives.
 """
 
 
@@ -296,9 +296,6 @@ class Herd:
     def _run_until(self, end: float) -> None:
         timers = self._timers
         while (now := time.monotonic()) < end:
-            for _ in range(min(STARTS_MAX, len(self._starting))):
-                (client := self._starting.popleft()).core.start()
-                client.turn(time.monotonic())
             wait_s = max(min(timers[0][0] if timers else end, end) - now, 0.0)
             # Look them all up first: a new socket may reuse the descriptor of a closed one.
             ready = [(fd, self.sockets[fd], mask) for fd, mask in self.poll.poll(wait_s, BATCH_MAX)]
@@ -307,5 +304,11 @@ class Herd:
                     connection.on_events(mask)
             for _ in range(BATCH_MAX):
                 if not timers or timers[0][0] > now:
+                    self._start_clients()
                     break
                 heapq.heappop(timers)[2]()
+
+    def _start_clients(self) -> None:
+        for _ in range(min(STARTS_MAX, len(self._starting))):
+            (client := self._starting.popleft()).core.start()
+            client.turn(time.monotonic())
