@@ -61,10 +61,6 @@ from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
 
 _TEST_READ_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
-_SETTLING_S = 60.0
-"""For this long after a session reaches a server, each late response postpones the pending move or
-standby. Without the limit, a client on a slow network would postpone them forever.
-"""
 
 
 class Carried(Protocol):
@@ -286,7 +282,6 @@ class Connector:
         if self.doubt.is_test_sent:
             if self.doubt.is_unresponsive:
                 self._end_search(now)
-            if self.doubt.is_unresponsive or self._has_just_arrived(now):
                 self._spread_handshake(now)  # clients that still lack a server go first
             self.doubt.answered_late(now)
         self.doubt.record_progress(now, is_pending=is_pending)
@@ -387,10 +382,6 @@ class Connector:
 
     def _lacks_standby(self, current: Peer) -> bool:
         return self.standby.peer is None and self.addresses.needs_standby(current)
-
-    def _has_just_arrived(self, now: float) -> bool:
-        ready_at = None if self.current is None else self.current.ready_at
-        return ready_at is not None and now < ready_at + _SETTLING_S
 
     def _spread_handshake(self, now: float) -> None:
         """In a large TLS fleet, choose a new random time for the pending move or standby."""

@@ -237,21 +237,3 @@ def test_a_handshake_that_fell_due_during_an_outage_does_not_start_when_it_ends(
     assert client.core.connector.attempts == attempts
     wait_for_trial(client)
     assert client.trial
-
-
-@pytest.mark.parametrize("leader", [1, 2], ids=["standby", "move"])
-def test_late_responses_postpone_a_new_clients_next_handshake_but_not_forever(leader):
-    client = Driver(ClientConfig(tls=TlsConfig(directory="certs")), ("a:1", "b:1"))
-    client.members |= {"sessions": 1024, "standby": True}
-    client.accept()
-    client.session(timeout_ms=3_600_000)
-    client.receive(FrameType.LEADER, leader, "b:1")
-    began = client.now
-    for number in range(1, 200):
-        client.do(client.target())
-        client.wait(0.7)
-        client.results(number, 30 + number, [5, None, None])
-        if client.trial:
-            break
-    assert 60 < client.now - began < 82
-    assert client.state_names == ["connected"]
