@@ -28,7 +28,7 @@ from folkmoot.system.descriptors import raise_limit
 WORKERS_PER_PROCESS = {"folkmoot": 10_000, "etcd": 5_000}
 """Limited by file descriptors: etcd's client connects to every server."""
 PURPOSES = "first", "retry", "leader", "standby", "search"
-SETTLE_S = 120
+SETTLE_S = 180
 """The longest wait for all workers to start, and then for their standby connections to open."""
 COLUMNS = {
     "start_s": "All hold a lock, s",

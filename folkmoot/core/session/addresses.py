@@ -111,6 +111,10 @@ _WAIT_MAX_S). Any server can serve a connected client, and the new leader must f
 disconnected ones, whose sessions would otherwise expire.
 """
 _WAIT_MAX_S = 30.0
+_START_FACTORS = 0.5, 2.5
+"""The range of the time that a client allows a TLS fleet for starting, as multiples of the time
+that its handshakes take at _MOVES_PER_S. The width halves the rate of the handshakes that follow.
+"""
 _SMALL_HERD = 256
 """If a cluster has at most this many clients, they reconnect without delay when a server fails. A
 TLS client counts as _TLS_COST clients.
@@ -246,6 +250,10 @@ class Addresses:
         """
         self.sessions = 0
         """The approximate number of sessions in the cluster, as last reported by a server."""
+        self.starting_until = -NEVER
+        """When a large TLS fleet that is new to this client, or has grown, will have had time for
+        its first handshakes. The delays of moves and standbys count from then.
+        """
         self._keep_alives_per_s = 0
         self._leader = 0
         self._leader_address = ""
@@ -309,6 +317,13 @@ class Addresses:
         """
         return self.sessions / self._keep_alives_per_s if self._keep_alives_per_s > 0 else NEVER
 
+    def update_sessions(self, sessions: int, now: float) -> None:
+        """Record the number of sessions that a server reports."""
+        before, self.sessions = self.sessions, sessions
+        if sessions > before and self._is_tls_fleet:
+            start_s = min(self._herd_size / _MOVES_PER_S, _WAIT_MAX_S)
+            self.starting_until = now + start_s * self._rng.uniform(*_START_FACTORS)
+
     def update_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
         """Record the leader that a server reports. `leader_id` is 0 if it knows of none."""
         peer.leader_id, peer.leader_address = leader_id, leader_address
@@ -318,7 +333,8 @@ class Addresses:
             wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._herd_size / _MOVES_PER_S))
             if self._herd_size > _SMALL_HERD:
                 wait_s += min(self._config.session_timeout_s, _WAIT_MAX_S)
-            self._leader_at = now + (wait_s if self._leader or self._is_tls_fleet else 0.0)
+            since = max(now, self.starting_until)
+            self._leader_at = since + (wait_s if self._leader or self._is_tls_fleet else 0.0)
             self._leader = leader_id
 
     def delay_move(self, until: float) -> None:
@@ -490,7 +506,7 @@ class Addresses:
         peer.node_id, peer.limits = node_id, limits
         sessions, budget = limits.get("sessions"), limits.get("keep_alives_per_s")
         self._keep_alives_per_s = budget if type(budget) is int else 0
-        self.sessions = sessions if type(sessions) is int else 0
+        self.update_sessions(sessions if type(sessions) is int else 0, now)
         self.update_members(peer, limits.get("members", []))
         self.update_leader(peer, now, leader_id, leader_address)
 

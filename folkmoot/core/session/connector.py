@@ -225,7 +225,7 @@ class Connector:
 
     def update_fleet_size(self, sessions: int, now: float) -> None:
         """Record the number of sessions. If it has grown, spread the pending handshake further."""
-        self.addresses.sessions = sessions
+        self.addresses.update_sessions(sessions, now)
         if sessions > self.standby.planned_for:
             self._spread_handshake(now)
 

@@ -41,7 +41,8 @@ class Standby:
         self._backoff, self._next_at = 1, NEVER
         self.planned_for = self._addresses.sessions
         if self._addresses.needs_standby(current):
-            self._next_at = now + self._addresses.standby_delay_s()
+            since = max(now, self._addresses.starting_until)
+            self._next_at = since + self._addresses.standby_delay_s()
 
     def postpone(self, now: float) -> None:
         """Back off after an attempt, or after losing the connection."""

@@ -196,6 +196,21 @@ def test_the_first_move_to_the_leader_is_spread_only_in_a_large_tls_fleet(
     assert addresses.leader_at(peer) == 100 + delay_s
 
 
+@pytest.mark.parametrize(
+    ("before", "sessions", "share", "delay_s"),
+    [(0, 1024, 0.0, 13), (512, 1024, 1.0, 61), (2048, 1024, 1.0, 21), (0, 8192, 0.0, 20)],
+)
+def test_second_handshakes_wait_until_a_growing_tls_fleet_has_started(
+    before, sessions, share, delay_s
+):
+    addresses = addresses_of(share=share, tls=TlsConfig(directory="certs"))
+    addresses.sessions, peer, standby = before, addresses.next(), Standby(addresses)
+    limits = {"sessions": sessions, "standby": True, "members": ["b"]}
+    addresses.welcomed(peer, 100.0, PROTOCOL_VERSION, CLUSTER, 1, 2, "b", limits)
+    standby.plan(peer, 100.0)
+    assert addresses.leader_at(peer) == standby.due_at == 100 + delay_s
+
+
 def test_an_early_client_opens_a_standby_once_the_fleet_has_grown():
     client = settled(sessions=1)
     client.core.received(1, [(FrameType.KEPT, 10, pack([1, 30]))], client.now)
