@@ -295,7 +295,7 @@ class Connector:
         self.refusal.reset()
         self.renewal.in_use = self.current.credential
         self.doubt.set_limit(self.addresses.response_timeout_s)
-        self.standby.plan(self.current, now)
+        self._spread_handshake(now)
         self._drop_useless_standby(now)
 
     # Timers

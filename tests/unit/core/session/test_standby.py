@@ -252,3 +252,16 @@ def test_a_handshake_that_fell_due_during_an_outage_does_not_start_when_it_ends(
     assert client.core.connector.attempts == attempts
     wait_for_trial(client)
     assert client.trial
+
+
+def test_a_client_that_reconnects_to_a_follower_does_not_move_at_once():
+    client, connector = with_standby()
+    client.wait(100.0)
+    client.lose()
+    client.receive(FrameType.LEADER, 1, "a:1")
+    client.session(timeout_ms=3_600_000)
+    client.receive(FrameType.KEPT, 1, 30)
+    client.wait(4.0)
+    assert (connector.node_id, connector.attempts) == (2, 2)
+    wait_for_trial(client)
+    assert client.trial_peer.expected_leader == 1
