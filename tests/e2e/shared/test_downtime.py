@@ -12,6 +12,7 @@ import folkmoot.sync
 from folkmoot.core.server import server
 from folkmoot.system.boot_id import boot_id
 from tests.support.cli.runner import cli
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(not boot_id(), reason="needs a boot ID")
 
@@ -102,7 +103,7 @@ def test_without_the_option_durations_pause_with_one_warning(directory, caplog):
     directory.start_durations()
     for _ in range(2):
         assert directory.running(after=2 * HOUR) == ALL - {"leased"}
-        (warning,) = warnings_in(caplog)
+        (warning,) = wait_until(lambda: warnings_in(caplog))  # another thread runs the handlers
     assert "count_downtime=True" in warning.getMessage()
     assert directory.running(after=2 * HOUR, count_downtime=True) == set()
 

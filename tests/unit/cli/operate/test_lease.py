@@ -164,12 +164,12 @@ def test_a_command_is_killed_before_its_lease_expires(shell, create, application
 
 @pytest.mark.slow
 def test_renewals_keep_a_command_running(shell, create, application):
-    create(1.5)
-    shell("lock x --lease env --renew sleep 2")
+    create(5)
+    shell("lock x --lease env --renew sleep 6")
     shell("lease renew")
     lease = application.find_lease(os.environ["FOLKMOOT_LEASE"])
     thread = once_started(lambda: lease.renew(60))
-    shell("lock x --lease env -- sh -c 'touch started; sleep 2'")
+    shell("lock x --lease env -- sh -c 'touch started; sleep 6'")
     thread.join()
 
 
