@@ -372,4 +372,4 @@ def test_opening_a_directory_mentions_its_saved_copy(url, caplog):
         assert "snapshot save" not in caplog.text
         with folkmoot.sync.open(name) as cluster:
             cluster.counter("c").add()
-    assert caplog.text.count("saved-1` turns it into a backup") == 1
+    assert wait_until(lambda: caplog.text.count("saved-1` turns it into a backup")) == 1

@@ -214,20 +214,23 @@ def test_a_client_with_more_machines_replaces_the_server(shared):
 
 @pytest.mark.slow
 def test_a_client_that_could_not_restart_the_server_warns(shared, caplog, monkeypatch):
+    def logged():
+        return [text for text in caplog.messages if "could not restart" in text]
+
     def warnings_of(**options):
         caplog.clear()
         with shared.open(**options) as cluster:
             cluster.counter("c").add()
-        return [text for text in caplog.messages if "could not restart" in text]
+        return logged()
 
     with shared.open(machines=[Tally]) as custom:
         assert not warnings_of(), "the data does not need the machine yet"
         custom.resource(Tally, "t").command(Tally.add)
         assert not warnings_of(machines=[Tally])
-        [warning] = warnings_of()
+        [warning] = warnings_of() or wait_until(logged)  # another thread runs the handlers
         assert "machine 'test.tally' version 1" in warning
         monkeypatch.setattr("folkmoot.shared.control.PROGRAM_LEVEL", 4)
-        [warning] = warnings_of(machines=[Tally])
+        [warning] = warnings_of(machines=[Tally]) or wait_until(logged)
         assert "the data is at feature level" in warning
 
 
