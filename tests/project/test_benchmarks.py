@@ -33,6 +33,7 @@ def test_ratio_divides_the_rates_and_its_range_skips_failed_rounds():
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_fleet_counts_the_sessions_that_are_lost(tmp_path, monkeypatch):
     system = systems.Folkmoot(tmp_path)
     kill = system.processes.kill
@@ -125,6 +126,7 @@ def is_running(process):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGINT", "SIGKILL"])
+@pytest.mark.rotating
 def test_no_process_outlives_the_benchmark(name, tmp_path):
     options = ["--systems", "folkmoot", "--only", "C64w", "--seconds", "60", "--data", tmp_path]
     command = [sys.executable, "-m", "benchmarks", *options]

@@ -8,10 +8,15 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from tests.releases import old_logs
-from tests.releases.archives import RECORDED
+from tests.releases.archives import PREVIOUS_RELEASE, RECORDED
 from tests.releases.stored_state import PATH, current_levels, digests
 
 RECORDS = json.loads(PATH.read_text())
+IN_EVERY_RUN = f"{PREVIOUS_RELEASE}.logs.xz", RECORDS[-1]["logs"]
+CASES = [
+    pytest.param(one, marks=() if one["logs"] in IN_EVERY_RUN else pytest.mark.rotating)
+    for one in RECORDS
+]
 
 
 def changed_types(record):
@@ -19,7 +24,7 @@ def changed_types(record):
     return [name for name, digest in record["digests"].items() if found.get(name) != digest]
 
 
-@pytest.mark.parametrize("record", RECORDS)
+@pytest.mark.parametrize("record", CASES)
 def test_stored_state_is_unchanged_at_recorded_versions(record):
     changed = changed_types(record)
     assert not changed, (

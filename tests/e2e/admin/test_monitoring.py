@@ -56,6 +56,7 @@ def get(cluster: LocalCluster, path: str, name: str = "", token: str = "") -> tu
         return answer.status, answer.read().decode()
 
 
+@pytest.mark.rotating
 def test_monitoring_routes_enforce_access_rules_even_without_a_leader(
     cluster: LocalCluster,
 ) -> None:
@@ -129,6 +130,7 @@ def faults(cluster: LocalCluster) -> Iterator[str]:
     yield "all killed"
 
 
+@pytest.mark.rotating
 def test_check(cluster: LocalCluster) -> None:
     assert "certificate_1=364" in run(cluster.url, "check")
     assert "for 364 more days" in run(cluster.url, "check --critical certificate=400", 2)
@@ -237,6 +239,7 @@ def test_limit_alerts_fire_and_end_with_their_remedies(cluster, prometheus):
     until(firing, {"client_certificate"})
 
 
+@pytest.mark.rotating
 def test_a_second_member_of_three_may_not_be_stopped(cluster: LocalCluster) -> None:
     assert "may be stopped" in run(cluster.url, "drain 2")
     assert "DO NOT stop it" in run(cluster.url, "drain 3")

@@ -56,6 +56,7 @@ def take_pictures(scene: Scene) -> None:
     page.screenshot(path=PICTURES / "telephone.png")
 
 
+@pytest.mark.rotating
 def test_a_lock_is_taken_only_from_the_one_that_the_question_named(scene: Scene) -> None:
     holders = scene.part("Holders")
     first, second = scene.hold("ann", "lock x"), scene.hold("bob", "lock x", "Waiters")
@@ -72,6 +73,7 @@ def test_a_lock_is_taken_only_from_the_one_that_the_question_named(scene: Scene)
     expect(scene.part("History")).to_contain_text("the console (operator) took it from bob")
 
 
+@pytest.mark.rotating
 def test_evicting_and_electing(scene: Scene) -> None:
     holder = scene.hold("ann", "semaphore s")
     scene.do(scene.part("Holders"), "Evict", "evicted")
@@ -84,6 +86,7 @@ def test_evicting_and_electing(scene: Scene) -> None:
     assert heir.wait() == 79
 
 
+@pytest.mark.rotating
 def test_sessions_and_searching_on_a_telephone(scene: Scene) -> None:
     page, name = scene.page, "n" * 200
     page.set_viewport_size({"width": 360, "height": 700})
@@ -104,6 +107,7 @@ def test_sessions_and_searching_on_a_telephone(scene: Scene) -> None:
     expect(scene.part("History")).to_contain_text("an operator ended its session")
 
 
+@pytest.mark.rotating
 def test_servers_are_killed_while_one_looks(scene: Scene) -> None:
     page, third = scene.page, scene.here % 3 + 1
     scene.run("set kept k v")
@@ -122,6 +126,7 @@ def test_servers_are_killed_while_one_looks(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("scene", [True], indirect=True)
+@pytest.mark.rotating
 def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
     page = scene.page
 
@@ -166,6 +171,7 @@ def check_busiest_client(scene: Scene) -> None:
     writer.terminate()
 
 
+@pytest.mark.rotating
 def test_a_lease_is_found_from_its_lock_and_revoked(scene: Scene) -> None:
     lease_id = scene.run("lease create --ttl 600 --label deploy")
     name = f"lease {lease_id.split('-')[1]} (deploy)"

@@ -82,6 +82,7 @@ def test_an_edit_survives_refreshes_and_conflicts(scene, cluster, tmp_path, rewr
     assert flags.get("terms") is None
 
 
+@pytest.mark.rotating
 def test_search_paging_and_other_types(scene, cluster, tmp_path):
     page, data, users = scene.page, scene.part("Data"), cluster.map("users", codec="json")
     users.set_many({f"u/{n:02}": n for n in range(60)})
@@ -121,6 +122,7 @@ def test_search_paging_and_other_types(scene, cluster, tmp_path):
     check_running_jobs(scene, queue, tmp_path)
 
 
+@pytest.mark.rotating
 def test_waiting_jobs_topics_and_schedules(scene, cluster, tmp_path):
     cluster.queue("post").put("soon")
     cluster.queue("post").put("later", delay=3600)
@@ -172,6 +174,7 @@ def check_running_jobs(scene, queue, tmp_path):
 
 
 @pytest.mark.parametrize("scene", [True], indirect=True)
+@pytest.mark.rotating
 def test_the_tokens_permissions_decide(scene):
     page = scene.page
     for line in "access on", "access allow guest x read", "set x k old", "set wages k v":
@@ -194,6 +197,7 @@ def test_the_tokens_permissions_decide(scene):
     assert scene.run("get x k") == "new"
 
 
+@pytest.mark.rotating
 def test_invisible_characters_in_keys_are_shown(scene, cluster):
     shown = {
         "a b é": "a b é",

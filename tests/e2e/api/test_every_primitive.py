@@ -48,6 +48,7 @@ async def described(cluster: folkmoot.Cluster) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.rotating
 async def test_on_three_servers_that_lose_their_leader(folkmoot_servers: Servers) -> None:
     """At every fourth primitive its users begin while there is no leader."""
     kinds = list(TABLES)

@@ -301,6 +301,7 @@ def test_semaphore_runs_at_most_as_many_commands_as_it_has_permits(
     holders[1].terminate()
 
 
+@pytest.mark.rotating
 def test_items_are_worked_on_by_commands(run: Run) -> None:
     run("queue", "put", "q", "one")
     run("queue", "put", "q", "2", "--type", "int", "--priority", "1")
@@ -324,6 +325,7 @@ def test_items_are_worked_on_by_commands(run: Run) -> None:
 
 
 @pytest.mark.parametrize("option", ["--discard", "--retry"])
+@pytest.mark.rotating
 def test_a_dead_item_that_another_has_just_retried_is_left_alone(
     run: Run, monkeypatch: pytest.MonkeyPatch, option: str
 ) -> None:
@@ -472,6 +474,7 @@ def test_a_command_that_does_not_exist_takes_no_lock(run: Run) -> None:
 
 
 @pytest.mark.parametrize("how", ["lock", "elect"])
+@pytest.mark.rotating
 def test_sigterm_frees_it_though_the_command_hangs(start: Start, tmp_path: Path, how: str) -> None:
     """Else it would be held until the session expires, or for ever."""
     ready, next_one = tmp_path / "ready", tmp_path / "next"
@@ -528,6 +531,7 @@ def test_waiting_is_given_up_on_sigterm(run: Run, start: Start, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("how", ["lock", "elect"])
+@pytest.mark.rotating
 def test_a_waiting_command_keeps_waiting_after_it_loses_its_session(
     run: Run, start: Start, tmp_path: Path, how: str
 ) -> None:
@@ -780,6 +784,7 @@ def test_a_latch_is_not_read_after_a_write(run: Run, monkeypatch: pytest.MonkeyP
     assert run("latch", "unread", "down") == Done(0, "2\n", "")
 
 
+@pytest.mark.rotating
 def test_a_change_that_fails_halfway_says_so(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     run("queue", "put", "half", "a")
     run("queue", "put", "half", "b")

@@ -39,6 +39,7 @@ def check(
         ),
     ],
 )
+@pytest.mark.rotating
 def test_the_entry_that_stops_a_server_is_found_in_the_middle_of_its_batch(
     shelf: str, fault: str, tmp_path: Path
 ) -> None:
@@ -69,6 +70,7 @@ def test_the_entry_that_stops_a_server_is_found_in_the_middle_of_its_batch(
     assert "stop all servers, run the `next` command on each member" in found.stderr
 
 
+@pytest.mark.rotating
 def test_a_lack_of_memory_that_no_entry_is_to_blame_for_is_told(tmp_path: Path) -> None:
     world = small_cluster()
     world.do([SHELF, "put", ["poison", 1]])
@@ -146,6 +148,7 @@ def noisy(tmp_path):
     return run
 
 
+@pytest.mark.rotating
 def test_output_of_a_machine_stays_out_of_the_results(noisy):
     for line in (
         "log check data",

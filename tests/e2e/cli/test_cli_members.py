@@ -79,6 +79,7 @@ def operator(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> Iterator[Oper
         yield Operator(servers, capfd)
 
 
+@pytest.mark.rotating
 def test_members_come_change_their_parts_and_go(operator: Operator) -> None:
     servers = operator.servers
     operator.begin()
@@ -106,6 +107,7 @@ def test_members_come_change_their_parts_and_go(operator: Operator) -> None:
     assert operator.does("get", "users", "ann").out == "1\n"
 
 
+@pytest.mark.rotating
 def test_a_removal_that_would_lose_the_quorum_is_refused_with_a_remedy(operator: Operator) -> None:
     operator.begin(2, 3)
     operator.servers.kill(3)
@@ -121,6 +123,7 @@ def test_a_removal_that_would_lose_the_quorum_is_refused_with_a_remedy(operator:
     assert "folkmoot recover" in stuck.err
 
 
+@pytest.mark.rotating
 def test_a_drained_member_leads_nothing_until_that_is_undone(operator: Operator) -> None:
     operator.begin(2, 3)
     leader = operator.does("leader", "show").rows[0][0]
@@ -180,6 +183,7 @@ def test_one_member_that_is_left_begins_a_new_cluster(operator: Operator) -> Non
     assert sorted(operator.parts().values()) == ["voter", "voter"]
 
 
+@pytest.mark.rotating
 def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     """Reproduces healthy servers that stopped, as one that was down was made a new cluster."""
     servers = operator.servers
@@ -200,6 +204,7 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     assert made.rows == [[f"{directory}-new", str(directory)]]
 
 
+@pytest.mark.rotating
 def test_members_without_a_leader_count_if_they_are_a_majority_with_this_one(
     operator: Operator,
 ) -> None:
@@ -244,6 +249,7 @@ def test_a_backup_waits_for_a_cluster_that_is_starting(operator: Operator, tmp_p
     assert int(said.split()[-1]) == file.stat().st_size
 
 
+@pytest.mark.rotating
 def test_up_add_is_one_more_member_until_it_is_interrupted(
     operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -82,6 +82,7 @@ def test_up_serves_and_ends_all_that_it_started() -> None:
         assert not directory.exists(), "it was a temporary one"
 
 
+@pytest.mark.rotating
 def test_a_killed_leader_is_told_and_another_leads() -> None:
     with up() as found:
         leader = found.status()["leader"]
@@ -98,6 +99,7 @@ def test_a_killed_leader_is_told_and_another_leads() -> None:
         assert any(f"server {leader} was ended by SIGKILL" in event["event"] for event in events)
 
 
+@pytest.mark.rotating
 def test_up_stays_while_a_server_serves_that_was_started_again_by_hand(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with up("--nodes", "2", "--data", str(data)) as found:
@@ -122,6 +124,7 @@ def test_servers_do_not_outlive_an_up_that_is_killed() -> None:
         shutil.rmtree(found.ready["directory"])
 
 
+@pytest.mark.rotating
 def test_data_is_kept_and_taken_up_again(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with up("--nodes", "1", "--data", str(data)) as found:
@@ -174,6 +177,7 @@ def test_up_serves_a_machine_that_lies_in_the_current_folder(
     assert "totals has no class 'Sum'" in refused.stderr
 
 
+@pytest.mark.rotating
 def test_leadership_moves_on_request() -> None:
     with up() as found:
         before = found.status()["leader"]
@@ -364,6 +368,7 @@ def test_a_second_signal_does_not_wait_for_a_handler_that_hangs(
             process.kill()
 
 
+@pytest.mark.rotating
 def test_a_server_that_fails_exits_while_nobody_reads_its_log(tmp_path: Path) -> None:
     config = layout(tmp_path)
     with server(config) as process:
@@ -407,6 +412,7 @@ def test_two_servers_cannot_have_one_directory(tmp_path: Path) -> None:
     assert "Traceback" not in second.stderr
 
 
+@pytest.mark.rotating
 def test_damaged_data_is_told_with_file_and_offset(tmp_path: Path) -> None:
     config = layout(tmp_path)
     for _ in range(2):  # a second start, so that a later entry follows the one that is damaged

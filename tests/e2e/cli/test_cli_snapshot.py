@@ -228,6 +228,7 @@ def saving(cluster: LocalCluster, path: Path) -> Iterator[subprocess.Popen[str]]
         process.communicate()
 
 
+@pytest.mark.rotating
 async def test_a_leader_that_is_killed_during_a_save_is_told_and_leaves_nothing(
     slow: LocalCluster, tmp_path: Path
 ) -> None:
@@ -258,6 +259,7 @@ async def test_ctrl_c_during_a_save_leaves_nothing_and_the_server_goes_on(
         assert await cluster.map("users").size() == 10
 
 
+@pytest.mark.rotating
 async def test_a_killed_save_leaves_only_a_partial_file_that_inspect_rejects(
     slow: LocalCluster, tmp_path: Path
 ) -> None:
@@ -273,6 +275,7 @@ async def test_a_killed_save_leaves_only_a_partial_file_that_inspect_rejects(
     assert "it is truncated" in inspected.stderr
 
 
+@pytest.mark.rotating
 def test_saving_from_an_unreachable_server_fails_and_writes_no_file(tmp_path: Path) -> None:
     (member,) = plan(1, 0)
     url = f"folkmoot://{member.client_address}"
@@ -288,6 +291,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         yield directory
 
 
+@pytest.mark.rotating
 async def test_a_disk_too_small_for_the_file_leaves_nothing(
     servers: LocalCluster, small_disk: Path
 ) -> None:

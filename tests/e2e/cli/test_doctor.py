@@ -65,6 +65,7 @@ def test_before_the_start(options: str, said: str) -> None:
     assert os.listdir() == ["certs"]
 
 
+@pytest.mark.rotating
 def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
     with local_cluster(port=0, tls=True) as cluster:
         with monkeypatch.context() as patch:
@@ -98,6 +99,7 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
     assert Path("up").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.rotating
 def test_doctor_detects_a_directory_or_certificate_that_is_not_the_members() -> None:
     certificates.make_authority(Path("other"), "test")
     certificates.issue(Path("other"), "node", "3")

@@ -59,6 +59,7 @@ def stop(words, ready, at_exit="again", setup=""):
     ],
     ids=["gateway", "server", "up", "lock"],
 )
+@pytest.mark.rotating
 def test_further_signals_do_not_change_the_exit_code(line, ready, code, tmp_path):
     found, output = stop(shlex.split(line.format(data=tmp_path / "data")), ready)
     assert found == code, output

@@ -30,6 +30,7 @@ def test_inspect_names_who_works_on_an_item() -> None:
         anyio.run(main, servers.url)
 
 
+@pytest.mark.rotating
 def test_a_message_of_a_cursor_that_was_lost_and_claimed_anew_is_fenced() -> None:
     async def main(url: str) -> None:
         async with folkmoot.open(url) as cluster, cluster.states() as states:

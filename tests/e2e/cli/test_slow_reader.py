@@ -58,6 +58,7 @@ def stalled(url, line):
             child.kill()
 
 
+@pytest.mark.rotating
 def test_a_slow_reader_costs_no_session_and_no_output(url, cluster):
     with ExitStack() as stack:
         commands = {line: stack.enter_context(stalled(url, line)) for line in [*STREAMS, "keys m"]}

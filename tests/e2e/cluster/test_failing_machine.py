@@ -65,6 +65,7 @@ def three(directory: Path, mend: str = "") -> Iterator[LocalCluster]:
         yield servers
 
 
+@pytest.mark.rotating
 def test_a_machine_that_fails_is_mended_while_the_cluster_serves(tmp_path: Path) -> None:
     """It stopped all three servers, for good."""
 
@@ -101,6 +102,7 @@ def test_a_machine_that_fails_is_mended_while_the_cluster_serves(tmp_path: Path)
         assert is_healthy(servers)
 
 
+@pytest.mark.rotating
 def test_a_machine_that_is_not_deterministic_is_found_out(tmp_path: Path) -> None:
     async def add() -> None:
         async with folkmoot.open(servers.url) as cluster:

@@ -508,6 +508,7 @@ async def test_an_operators_server_does_not_replace_a_better_one(deployed):
         assert site.server_pid == server
 
 
+@pytest.mark.rotating
 async def test_a_connected_process_reports_why_its_server_cannot_restart(deployed):
     async with deployed(Shared, "clean") as site:
         assert "folkmoot server --data-dir" in await cli(f"folkmoot --url {site.url} ls", 2)

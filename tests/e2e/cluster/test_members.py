@@ -157,6 +157,7 @@ async def _through_all_steps(servers: Servers, work: Work, gaps: dict[str, float
     await servers.members(8)
 
 
+@pytest.mark.rotating
 async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
     servers: Servers, tmp_path: Path
 ) -> None:

@@ -56,6 +56,7 @@ def test_systemd_is_notified_without_a_leader_but_not_before_the_server_listens(
                 server.kill()
 
 
+@pytest.mark.rotating
 def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(member, "HEALTHY_FOR_S", 0)

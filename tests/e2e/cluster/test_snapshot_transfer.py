@@ -157,6 +157,7 @@ async def test_one_that_was_killed_comes_back_by_the_snapshot_whenever_it_is_kil
         assert log_of(away).count("SnapshotBegun") == resumed, "it starts from what it got"
 
 
+@pytest.mark.rotating
 async def test_the_command_line_shows_a_transfer_however_long_it_takes_to_start() -> None:
     # The first chunk comes at once; the rest would take far longer than a test may run.
     with cluster_with(keep=0, rate=1 << 10) as servers:

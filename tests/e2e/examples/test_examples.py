@@ -177,6 +177,7 @@ def wait_for(lines: Iterator[str], pattern: str) -> re.Match[str]:
     raise AssertionError(f"it ended without {pattern!r}:\n" + "".join(seen))
 
 
+@pytest.mark.rotating
 def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another one waits to lead all the time, and never does."""
     monkeypatch.setenv("OFFER_FILE", str(tmp_path / "offer"))
@@ -202,6 +203,7 @@ def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
                     wait_for(rivals, "the rival leads")
 
 
+@pytest.mark.rotating
 def test_the_scheduler_example_fails_over_and_the_react_example_sees_changes() -> None:
     """The scheduler passes to another process when one is killed; the flags follow the CLI."""
     scheduler, react = str(EXAMPLES / "scheduler.py"), str(EXAMPLES / "react.py")

@@ -27,6 +27,7 @@ def set_from_cli(text):
     subprocess.run(command, check=True, timeout=30)
 
 
+@pytest.mark.rotating
 def test_workers_follow_the_flag(tmp_path, monkeypatch, request):
     def expect(user, is_new):
         workers = set()

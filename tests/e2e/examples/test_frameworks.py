@@ -113,6 +113,7 @@ def test_celery_sends_and_charges_once(start: Start, folkmoot_servers: Servers) 
     assert "Traceback" not in output
 
 
+@pytest.mark.rotating
 def test_fastapi_counts_once(start: Start, folkmoot_servers: Servers) -> None:
     (port,) = free_ports(1)
     serve = ("uvicorn", "--workers=3", f"--port={port}", "--log-level=warning")
@@ -141,6 +142,7 @@ def test_fastapi_streams_its_jobs_and_stops_with_an_open_stream(start: Start) ->
     assert service.output.count("sending the receipt for 4711") == 1
 
 
+@pytest.mark.rotating
 def test_django_counts_and_ticks_once(start: Start, folkmoot_servers: Servers) -> None:
     (port,) = free_ports(1)
     site = start(*GUNICORN, f"--bind=127.0.0.1:{port}", "examples.django_site:application")

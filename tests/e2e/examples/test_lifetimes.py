@@ -60,6 +60,7 @@ def test_a_request_takes_a_lock_and_a_task_releases_it(start, cluster):
     assert "lease-" not in worker.output
 
 
+@pytest.mark.rotating
 def test_a_primary_survives_a_kill_and_not_a_hang(start, cluster, tmp_path, monkeypatch):
     monkeypatch.setenv("LEASE_TTL", "5")
     election, hang = cluster.election("primary", str), tmp_path / "hang"
@@ -112,6 +113,7 @@ SERVERS = {
 
 
 @pytest.mark.parametrize(("marker", "command"), SERVERS.values(), ids=SERVERS)
+@pytest.mark.rotating
 def test_a_job_runs_in_one_worker(start, cluster, tmp_path, monkeypatch, marker, command):
     if command.startswith(UWSGI) and not os.path.exists(UWSGI):
         pytest.skip("needs uWSGI: pip install -e '.[uwsgi]'")

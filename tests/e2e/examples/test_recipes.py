@@ -41,6 +41,7 @@ def install(directory: Path, report: str) -> str:
     return command.replace("/opt/app", str(directory))
 
 
+@pytest.mark.rotating
 def test_the_report_is_sent_once_though_its_first_sender_dies(
     tmp_path: Path, environment: dict[str, str]
 ) -> None:

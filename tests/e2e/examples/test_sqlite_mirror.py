@@ -8,6 +8,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+import pytest
+
 import folkmoot.sync
 from folkmoot.testing import three_servers
 from tests.support.examples import EXAMPLES, lines_of
@@ -23,6 +25,7 @@ def write_until(stop, cluster):
     return journal
 
 
+@pytest.mark.rotating
 def test_each_change_is_applied_once(tmp_path, monkeypatch):
     monkeypatch.setenv("FOLKMOOT_STORAGE_COMPACTION_LOG_BYTES", "8192")
     monkeypatch.setenv("FOLKMOOT_STORAGE_SEGMENT_BYTES", "8192")

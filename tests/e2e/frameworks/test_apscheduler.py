@@ -28,6 +28,7 @@ def url() -> Iterator[str]:
         yield servers.url
 
 
+@pytest.mark.rotating
 def test_one_runs_the_jobs_and_another_goes_on(url: str) -> None:
     ran = [threading.Event() for _ in range(3)]
     with ExitStack() as ended:
@@ -61,6 +62,7 @@ begun.wait()
 """
 
 
+@pytest.mark.rotating
 def test_a_process_that_exits_during_a_job_leaves_the_next_runs_to_another(url: str) -> None:
     """Reproduces runs that were claimed and never begun, for as long as that job took."""
     command = [sys.executable, "-c", EXITS_DURING_A_JOB, url]

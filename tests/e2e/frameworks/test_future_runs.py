@@ -23,6 +23,7 @@ def follow_advice(caplog, url):
 
 
 @pytest.mark.parametrize("is_successor", [True, False])
+@pytest.mark.rotating
 def test_celery_beat(tmp_path, caplog, is_successor):
     url, start = f"shared://{tmp_path}/store", datetime(2030, 1, 1, tzinfo=UTC)
 

@@ -52,6 +52,7 @@ def test_greenlets_are_separate_callers(url, tmp_path, kind, order):
 
 
 @pytest.mark.parametrize("order", ["before_import", "after_import", "after_open"])
+@pytest.mark.rotating
 def test_tls(order):
     with server(tls=True) as url:
         assert scenarios(url, order, BASICS) == BASICS
@@ -63,6 +64,7 @@ def test_a_lock_survives(url, name):
 
 
 @pytest.mark.parametrize("order", ["before_import", "without_threads"])
+@pytest.mark.rotating
 def test_name_lookups_leak_no_descriptors(order):
     assert scenarios("memory://", order, ["lookups"]) == ["lookups"]
 
@@ -81,6 +83,7 @@ def test_exit_lets_greenlets_leave_and_closes_the_session(url):
     ],
     ids=["eventlet", "late_gevent"],
 )
+@pytest.mark.rotating
 def test_unsupported_patches_are_refused(setup, message):
     opened = "import folkmoot.sync; n = folkmoot.sync.open('memory://').counter('n')"
     errors = python("-c", f"{opened}; {setup}; n.get()").stderr
@@ -112,6 +115,7 @@ def worker(url, name, command, **options):
 
 
 @pytest.mark.parametrize("preload", ["", "--preload"])
+@pytest.mark.rotating
 def test_gunicorn_gevent_worker(url, preload):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         fd, address = listener.fileno(), listener.getsockname()
@@ -123,6 +127,7 @@ def test_gunicorn_gevent_worker(url, preload):
             assert [client.getresponse().read() for client in clients] == [b"done"] * 4
 
 
+@pytest.mark.rotating
 def test_celery_gevent_worker(url):
     with worker(url, "celery", "celery -A gevent_app:celery worker -P gevent -c 4"):
         pass

@@ -53,6 +53,7 @@ RUNSERVER = "-m django runserver 127.0.0.1:0 --settings site_settings"
         (f"{RUNSERVER} --noreload", ["first"]),
     ],
 )
+@pytest.mark.rotating
 def test_a_reloaders_parent_does_not_lead(command, leaders, tmp_path):
     for name, source in FILES.items():
         (tmp_path / name).write_text(source)

@@ -179,6 +179,7 @@ def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
         assert pool.submit(lock.release).result(10)
 
 
+@pytest.mark.rotating
 def test_calls_end_in_an_outage(folkmoot_servers: Servers) -> None:
     """Reproduces `get(timeout=2)` and `stop` that waited for as long as the outage took."""
     driver = coordination.get_coordinator(f"{folkmoot_servers.url}?timeout=1", b"me")

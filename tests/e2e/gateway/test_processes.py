@@ -62,6 +62,7 @@ def test_validity_survives_repeated_signals(tmp_path):
         assert child.wait(20) == 0
 
 
+@pytest.mark.rotating
 def test_renewing_holder_survives_a_killed_gateway(tmp_path):
     url = f"shared://{tmp_path}/data"
     with process(url) as (_, second), process(url) as (victim, first):
@@ -81,6 +82,7 @@ def test_renewing_holder_survives_a_killed_gateway(tmp_path):
 
 @needs("curl")
 @pytest.mark.parametrize("flags", [[], ["--tls"]])
+@pytest.mark.rotating
 def test_up_prints_working_curl_lines(flags):
     command = [*PROGRAM, "up", "--gateway", "--nodes", "1", "--port", "0", *flags]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:

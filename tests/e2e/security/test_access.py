@@ -116,6 +116,7 @@ async def test_a_quota(cluster: LocalCluster) -> None:
     assert "bytes\t1104\t1000" in say(cluster, "access quota batch-1")
 
 
+@pytest.mark.rotating
 async def test_the_least_rights_for_a_queue(cluster: LocalCluster) -> None:
     token = say(cluster, "token issue sender")
     for words in "allow sender post publish", "allow taker post consume", "quota taker --bytes 1k":
@@ -138,6 +139,7 @@ async def test_the_least_rights_for_a_queue(cluster: LocalCluster) -> None:
             await taker.schedule("post/yearly", "0 0 1 1 *").run(lambda _: anyio.sleep_forever())
 
 
+@pytest.mark.rotating
 def test_mistakes_are_named_and_are_no_changes(cluster: LocalCluster, tmp_path: Path) -> None:
     say(cluster, "access remove nobody nothing", 1)
     say(cluster, "token revoke nobody", 1)
@@ -148,6 +150,7 @@ def test_mistakes_are_named_and_are_no_changes(cluster: LocalCluster, tmp_path: 
         assert one.get("ids") != []
 
 
+@pytest.mark.rotating
 async def test_administrative_actions_are_recorded_in_the_audit_trail(
     cluster: LocalCluster,
 ) -> None:
@@ -229,6 +232,7 @@ def test_audit_records_of_replayed_entries_are_marked(tmp_path: Path) -> None:
     assert [one.get("replayed") for one in trail(tmp_path, "changes.jsonl")] == [None, True, None]
 
 
+@pytest.mark.rotating
 def test_export_and_import_obey_the_rules(cluster: LocalCluster, tmp_path: Path) -> None:
     mover = {"FOLKMOOT_TLS_TOKEN": say(cluster, "token issue mover")}
     say(cluster, "set moved/open k public --codec json")

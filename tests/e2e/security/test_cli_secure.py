@@ -52,11 +52,13 @@ def test_every_network_command_has_a_test_with_tls() -> None:
 
 
 @pytest.mark.parametrize("lines", LINES, ids=lambda lines: lines.split()[0])
+@pytest.mark.rotating
 def test_short_commands_work_over_tls(cluster: LocalCluster, lines: str) -> None:
     for line in lines.split(";"):
         run(cluster.url, line)
 
 
+@pytest.mark.rotating
 def test_long_running_commands_work_over_tls(cluster: LocalCluster) -> None:
     url = cluster.url
     with running(url, "sub", "news", "--count", "1") as process:
@@ -97,6 +99,7 @@ async def certificates_are_known(cluster: LocalCluster) -> None:
             await anyio.sleep(0.05)
 
 
+@pytest.mark.rotating
 def test_restore_and_recover(tmp_path: Path) -> None:
     (place,) = plan(1, 0)
     address = f"--address {place.peer_address},{place.client_address}"

@@ -81,6 +81,7 @@ def site(tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+@pytest.mark.rotating
 def test_fork_and_gateway_follow_a_moved_cluster(site):
     tokens = {name: site.run(f"token issue {name}") for name in ("busy", "quiet")}
     gateway = running(site.url, client=ClientConfig.from_environment(), limits=Limits(tokens=1))
@@ -193,6 +194,7 @@ def test_gateway_reports_and_remembers_a_refusal(site, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", ["", "--missing", "--replace"])
+@pytest.mark.rotating
 def test_export_and_import_wait_for_a_rate_quota(site, monkeypatch, mode):
     with folkmoot.sync.open() as cluster:
         cluster.map("a/map").set_many({"x": 1, "y": 2, "z": 3})

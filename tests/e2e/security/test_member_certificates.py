@@ -94,6 +94,7 @@ async def servers(tmp_path: Path) -> AsyncIterator[TlsNodes]:
         yield found
 
 
+@pytest.mark.rotating
 async def test_no_other_certificate_speaks_as_a_member(servers: TlsNodes) -> None:
     assert "registered as node/b" in await servers.answer_to("c", 2)
     assert "registered as node/b" in await servers.answer_to("unused", 2)
@@ -115,6 +116,7 @@ async def test_no_other_certificate_speaks_as_a_member(servers: TlsNodes) -> Non
         await servers.start(3, "unused")
 
 
+@pytest.mark.rotating
 async def test_a_certificate_leaves_with_its_last_member(servers: TlsNodes) -> None:
     async with AsyncExitStack() as servers.stack:
         await servers.nodes.pop(3).stop()
@@ -131,6 +133,7 @@ async def test_a_certificate_leaves_with_its_last_member(servers: TlsNodes) -> N
             await servers.join(6, "c", place=3)
 
 
+@pytest.mark.rotating
 async def test_a_cluster_can_turn_tls_off_and_on_again_with_new_certificates(
     servers: TlsNodes,
 ) -> None:

@@ -31,6 +31,7 @@ def folkmoot_says(*words: str) -> str:
     return done.stdout
 
 
+@pytest.mark.rotating
 def test_programs_and_the_command_line(cluster: LocalCluster) -> None:
     assert cluster.url.startswith("folkmoots://")
     with folkmoot.sync.open(cluster.url, tls=cluster.certificate or "") as client:

@@ -70,6 +70,7 @@ def test_a_failed_start_names_the_remedy(shared):
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 @pytest.mark.filterwarnings("ignore:folkmoot.sync blocks the event loop")  # Playwright's loop
+@pytest.mark.rotating
 def test_a_browser_edits_data_and_breaks_a_lock(shared, tmp_path):
     # The quick suite imports this file without Playwright.
     from playwright.sync_api import expect, sync_playwright

@@ -50,6 +50,7 @@ def test_every_late_import_of_a_server_is_loaded_in_advance(shared):
 
 
 @pytest.mark.parametrize("has_loaded", [True, False])
+@pytest.mark.rotating
 def test_the_console_works_after_the_installation_is_removed(shared, tmp_path, has_loaded):
     release, marker = tmp_path / "release", tmp_path / "loaded"
     shutil.copytree(ROOT / "folkmoot", release / "folkmoot")

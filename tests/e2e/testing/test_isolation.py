@@ -180,6 +180,7 @@ def test_an_unchanged_application_is_isolated(tmp_path):
     assert not (tmp_path / "real").exists()
 
 
+@pytest.mark.rotating
 def test_forks_share_their_parent_s_servers(tmp_path):
     result = run_pytest(tmp_path, "folkmoot_isolate = true", {"test_app.py": FORK_TESTS})
     assert result.returncode == 0, result.stdout + result.stderr

@@ -87,6 +87,7 @@ async def test_it(folkmoot_servers):
 """
 
 
+@pytest.mark.rotating
 def test_servers_are_killed_from_any_event_loop_and_one_after_the_other(tmp_path: Path) -> None:
     """Reproduces a RuntimeError on trio, and a second kill that complained of the first."""
     output = run(tmp_path, "-o", "asyncio_mode=strict", tests=SERVERS)
@@ -120,6 +121,7 @@ def test_a_simulated_test_that_would_test_nothing_fails(tmp_path: Path) -> None:
     assert "1 passed" in output
 
 
+@pytest.mark.rotating
 def test_a_seed_that_fails_is_named_and_run_again(tmp_path: Path) -> None:
     output = run(tmp_path, "-k", "simulated")
     assert "seed 9\n" in output, output
@@ -163,6 +165,7 @@ async def test_both_in_another_order(others, flags):
 
 
 @pytest.mark.parametrize("mark", ["anyio", "asyncio"])
+@pytest.mark.rotating
 def test_fixtures_of_the_project_prepare_the_cluster(tmp_path: Path, mark: str) -> None:
     """Reproduces a fixture that was told that the client does not run yet."""
     output = run(tmp_path, "-o", "asyncio_mode=strict", tests=f"MARK = {mark!r}\n{PREPARED}")

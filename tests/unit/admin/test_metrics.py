@@ -59,6 +59,7 @@ async def test_names_follow_the_conventions(found: dict[str, Any]) -> None:
 
 @pytest.mark.slow  # needs Prometheus
 @needs_prometheus
+@pytest.mark.rotating
 def test_each_alert_fires_when_it_should_and_not_else(tmp_path: Path) -> None:
     tests = []
     for name, story in STORIES.items():

@@ -138,6 +138,7 @@ async def nothing(simulation: Simulation, holder: Process[None]) -> None:
         (wanted_by_others, "worker-2 waited for 4.0 s and timed out"),
     ],
 )
+@pytest.mark.rotating
 def test_the_true_reason_is_named(happens: Story, reason: str) -> None:
     async def test(simulation: Simulation) -> folkmoot.Explanation:
         holder = simulation.start(hold)

@@ -105,6 +105,7 @@ def test_a_grant_whose_first_answer_was_lost_passes(path, kind):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["renewed_lease", "lease_passed_on", "job_of_a_lease"])
+@pytest.mark.rotating
 def test_random_programs_with_leases_pass(path, step):
     mishaps = "cancel", "partition", "kill leader", "kill"
     run(1, attrs.evolve(BUSY, steps=(step,), mishaps=mishaps))

@@ -179,6 +179,7 @@ def test_typed_calls_return_what_they_declare():
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_mypy_checks_typed_calls():
     command = [sys.executable, "-m", "mypy", typed_proxy.__file__]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -133,6 +133,7 @@ def test_chat(server, site):
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="apt install chromium")
+@pytest.mark.rotating
 def test_chat_in_a_browser(site):
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM)

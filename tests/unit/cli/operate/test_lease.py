@@ -163,6 +163,7 @@ def test_a_command_is_killed_before_its_lease_expires(shell, create, application
 
 
 @pytest.mark.slow
+@pytest.mark.rotating
 def test_renewals_keep_a_command_running(shell, create, application):
     create(5)
     shell("lock x --lease env --renew sleep 6")
