@@ -20,15 +20,27 @@ def anyio_backend():
     return "asyncio"
 
 
+def _unpacked(release, tmp_path_factory):
+    """Return the release's directory. All workers share it, so each module is compiled once."""
+    base = tmp_path_factory.getbasetemp()
+    directory = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / f"code-{release}"
+    if directory.exists():
+        return directory
+    archive = subprocess.run(["git", "archive", release, "folkmoot"], cwd=ROOT, capture_output=True)
+    assert archive.returncode == 0, f"{archive.stderr}: run `git fetch --unshallow`"
+    staging = tmp_path_factory.mktemp(release)
+    subprocess.run(["tar", "x", "-C", staging], input=archive.stdout, check=True)
+    with suppress(OSError):  # another worker was faster
+        staging.rename(directory)
+    return directory
+
+
 @pytest.fixture(scope="module")
 def old_environment(release, tmp_path_factory):
     """Return an environment in which Python imports the release."""
     if not (ROOT / ".git").exists():
         pytest.skip("needs a Git clone")
-    archive = subprocess.run(["git", "archive", release, "folkmoot"], cwd=ROOT, capture_output=True)
-    assert archive.returncode == 0, f"{archive.stderr}: run `git fetch --unshallow`"
-    directory = tmp_path_factory.mktemp(release)
-    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
+    directory = _unpacked(release, tmp_path_factory)
     environment = {**os.environ, "PYTHONPATH": str(directory)}
     command = [sys.executable, "-P", "-c", "import folkmoot; print(folkmoot.__file__)"]
     assert subprocess.check_output(command, env=environment, text=True).startswith(str(directory))
