@@ -113,7 +113,8 @@ disconnected ones, whose sessions would otherwise expire.
 _WAIT_MAX_S = 30.0
 _START_FACTORS = 0.5, 2.5
 """The range of the time that a client allows a TLS fleet for starting, as multiples of the time
-that its handshakes take at _MOVES_PER_S. The width halves the rate of the handshakes that follow.
+that its handshakes take at _MOVES_PER_S. The width halves the rate of the handshakes that follow,
+unless _WAIT_MAX_S limits that time.
 """
 _SMALL_HERD = 256
 """If a cluster has at most this many clients, they reconnect without delay when a server fails. A
