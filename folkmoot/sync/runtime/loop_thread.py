@@ -55,6 +55,13 @@ class _Loop(asyncio.SelectorEventLoop):
     def is_closed(self) -> bool:
         return os.getpid() != self._process or super().is_closed()
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """Leave the executor to `close()`, which does not wait for it.
+
+        The loop ends at exit, when Python itself joins the executor's threads. Waiting for them
+        here would need a new thread, which Python 3.12.0 to 3.12.2 cannot start at exit.
+        """
+
 
 class LoopThread:
     """The event loop, and the thread that runs it until the program ends."""

@@ -57,6 +57,17 @@ PROGRAMS = {
         in_grace(lambda job: (done.wait(), time.sleep(0.2), print("ok")), grace=None)
         """,
     ),
+    "test server, and a Python that starts no threads at exit": (
+        0,
+        """
+        from folkmoot.testing.redirection import redirect_to_new_server
+        def refuse(thread):
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        with redirect_to_new_server([]):
+            print("ok")
+        atexit.register(setattr, threading.Thread, "start", refuse)
+        """,
+    ),
     "one of two sessions closes too slowly": (
         0,
         """
