@@ -114,10 +114,14 @@ def run_system(kind, names, jobs):
 
 def run_all(names, jobs):
     boot(Control)
+    # A shared:// server must restart within a session timeout. Beside the Kubernetes tests, it may
+    # not get enough CPU time for that.
+    last = [name for name in names if TESTS[name][0] is Units]
+    names = [name for name in names if name not in last]
     with ThreadPoolExecutor() as pool:
         on_hosts = pool.submit(run_system, Systemd, names, 1)  # its tests share the three hosts
         rows = run_system(Compose, names, jobs) + run_system(Kubernetes, names, jobs)
-        return on_hosts.result() + rows
+        return on_hosts.result() + rows + run_system(Systemd, last, 1)
 
 
 def _interrupt(number, frame):
