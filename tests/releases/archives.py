@@ -18,18 +18,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases.released import LATEST, RELEASES
+from tests.releases.released import RECENT, RELEASES
 
 HERE = Path(__file__).parent
 RECORDED = HERE.parent / "data/releases"
 ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("*.tar.xz"))
-PREVIOUS_RELEASE = RELEASES[LATEST].fixtures
+RECENT_FIXTURES = tuple(RELEASES[commit].fixtures for commit in RECENT)
 
 
 def older_ones_rotate(releases):
-    """Return parameters that test the previous release in every run, and the others in turn."""
+    """Return parameters that test the recent releases in every run, and the others in turn."""
     return [
-        pytest.param(one, marks=() if one == LATEST else pytest.mark.rotating) for one in releases
+        pytest.param(one, marks=() if one in RECENT else pytest.mark.rotating) for one in releases
     ]
 
 

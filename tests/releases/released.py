@@ -2,6 +2,8 @@
 
 from typing import NamedTuple
 
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
+
 
 class Release(NamedTuple):
     level: int
@@ -17,7 +19,11 @@ RELEASES = {
     "77bfce76": Release(5, "0.6.0"),
     "af726ab3": Release(6, "0.7.0"),
     "1439c1e0": Release(7, "0.8.0"),
+    "42971b1d": Release(8, "0.9.0"),
 }
 LATEST = [*RELEASES][-1]
+AT_LOWER_LEVELS = [commit for commit, release in RELEASES.items() if release.level < PROGRAM_LEVEL]
+RECENT = {LATEST, AT_LOWER_LEVELS[-1]}
+"""Tested in every run: the previous release, and the last one with a lower feature level."""
 ROLLBACK_TARGETS = [commit for commit, release in RELEASES.items() if release.level >= 4]
 """The releases that a deploy can return to. They must open today's stores and pickles."""

@@ -10,10 +10,10 @@ import folkmoot
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.releases import old_logs
-from tests.releases.archives import PREVIOUS_RELEASE, RECORDED
+from tests.releases.archives import RECENT_FIXTURES, RECORDED
 
 LOGS = [
-    pytest.param(path, marks=() if path.name.startswith(PREVIOUS_RELEASE) else pytest.mark.rotating)
+    pytest.param(path, marks=() if path.name.startswith(RECENT_FIXTURES) else pytest.mark.rotating)
     for path in sorted(RECORDED.glob("*.logs.xz"))
 ]
 

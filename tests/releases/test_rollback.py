@@ -34,7 +34,7 @@ from tests.releases.old_processes import (
     wait_caught_up,
 )
 from tests.releases.old_store import announce_level
-from tests.releases.released import RELEASES, ROLLBACK_TARGETS
+from tests.releases.released import AT_LOWER_LEVELS, RELEASES, ROLLBACK_TARGETS
 
 pytestmark = [pytest.mark.anyio, pytest.mark.timeout(300)]
 
@@ -239,7 +239,11 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
-@pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
+@pytest.mark.parametrize(
+    "release",
+    older_ones_rotate(one for one in ROLLBACK_TARGETS if one in AT_LOWER_LEVELS),
+    indirect=True,
+)
 async def test_an_old_leader_cannot_finish(release, old, new):
     with local_cluster(nodes=1, port=0) as servers:
         with mock.patch.dict(os.environ, old.environment):
@@ -261,7 +265,8 @@ async def test_three_servers(release, old, new):
         compact = f"--url {url} snapshot save --force backup.fm"  # on the leader
         async with old.deployed(url, "before"), old.load(url) as advance:
             for server in servers.servers:
-                assert "upgrade it" in await new.run(finish, fails=True)
+                if release in AT_LOWER_LEVELS:
+                    assert "upgrade it" in await new.run(finish, fails=True)
                 await new.install_on(server, servers)
                 await transfer(servers, server.node_id)
                 await new.run(compact)

@@ -8,11 +8,11 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from tests.releases import old_logs
-from tests.releases.archives import PREVIOUS_RELEASE, RECORDED
+from tests.releases.archives import RECENT_FIXTURES, RECORDED
 from tests.releases.stored_state import PATH, current_levels, digests
 
 RECORDS = json.loads(PATH.read_text())
-IN_EVERY_RUN = f"{PREVIOUS_RELEASE}.logs.xz", RECORDS[-1]["logs"]
+IN_EVERY_RUN = *(f"{name}.logs.xz" for name in RECENT_FIXTURES), RECORDS[-1]["logs"]
 CASES = [
     pytest.param(one, marks=() if one["logs"] in IN_EVERY_RUN else pytest.mark.rotating)
     for one in RECORDS
