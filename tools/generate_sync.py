@@ -421,9 +421,8 @@ def _hints(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]
         .replace("folkmoot.open", "folkmoot.sync.open")
         for mistake, form in forms.items()
     }
-    if is_entered:
-        hints["async with"] = hints.pop("with")
-    return hints
+    omitted = {"async with", "with"} if is_entered else {"async with"}
+    return {mistake: form for mistake, form in hints.items() if mistake not in omitted}
 
 
 def _literal(hints: dict[str, str]) -> str:

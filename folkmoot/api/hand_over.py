@@ -42,12 +42,7 @@ if TYPE_CHECKING:
 _OFFER = re.compile(r"(\d{1,18})-([0-9a-f]{32})")
 
 
-@instead(
-    {
-        "with": "async with cluster.hand_over() as offer:",
-        "await": "async with cluster.hand_over() as offer:",
-    }
-)
+@instead({"with": "async with cluster.hand_over() as offer:"})
 class HandOver:
     """The context manager of `Cluster.hand_over()`. Save the offer that it yields in the block."""
 

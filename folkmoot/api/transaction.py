@@ -116,7 +116,7 @@ class _DeferredWaiter(Waiter[Any]):
         return (yield from super().wait().__await__())
 
 
-@instead({"with": "async with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
+@instead({"with": "async with cluster.transaction() as t:"})
 class Transaction:
     """An atomic group of writes: `async with cluster.transaction() as t`.
 

@@ -79,7 +79,7 @@ class _Delivery(Loop):
         raise StopAsyncIteration
 
 
-@instead({"async with": "with resource.on_change(function):"})
+@instead({})
 class Callback(Background[_Delivery]):
     """A registered callback, returned by `on_change()` and `on_message()`.
 

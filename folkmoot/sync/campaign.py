@@ -73,9 +73,7 @@ class _Candidate(Candidacy[election.Term[V]]):
             )
 
 
-@instead(
-    {"async with": "with election.campaign() as candidate:", "await": "campaign.wait_elected()"}
-)
+@instead({})
 class Campaign(Background[_Candidate[V]], Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 

@@ -12,7 +12,7 @@ from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import run_later
 
 
-@instead({"async with": "with cluster.hand_over() as offer:"})
+@instead({})
 class HandOver:
     """The context manager of `Cluster.hand_over()`.
 

@@ -21,7 +21,7 @@ K = TypeVar("K", bound=_ephemeral_entry.EphemeralEntry[Any])
 V = TypeVar("V")
 
 
-@instead({"async with": "with ... as me:", "await": "with ... as me:"})
+@instead({})
 class Kept(Generic[K]):
     """A named entry in a group or registry. `with` adds the entry, and removes it on exit."""
 

@@ -25,7 +25,7 @@ from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import is_in_loop, run_later, this_process
 
 
-@instead({"async with": "with lease:", "await": "lease.renew()", "release": "lease.revoke()"})
+@instead({"release": "lease.revoke()"})
 class Lease:
     """An owner of grants and keys that lasts until its TTL passes, whatever happens to the client.
 

@@ -43,7 +43,6 @@ from folkmoot.sync.workers.sharing import Member, copy_of
 
 @instead(
     {
-        "async with": "with mutex:",
         "is_locked": "mutex.locked()  # true for any holder, not only for the caller",
         "token": "mutex.grant.token",
         "acquire(block=)": "mutex.acquire(blocking=False)",

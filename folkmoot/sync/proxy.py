@@ -164,13 +164,7 @@ class Proxy(Generic[A]):
         return self._cluster._blocking_proxy(kind, args, options)  # noqa: SLF001
 
 
-@instead(
-    {
-        "async with": "with ... as items:",
-        "async for": "for item in items:",
-        "await": "item = next(items)",
-    }
-)
+@instead({"async for": "for item in items:"})
 class Reader(Generic[A, T]):
     """A blocking iterator over events or messages. Enter it with `with` before reading.
 

@@ -23,7 +23,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-@instead({"async with": "with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
+@instead({})
 class Transaction:
     """An atomic group of writes: `with cluster.transaction() as t`.
 

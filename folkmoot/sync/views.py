@@ -141,7 +141,7 @@ def _after_fork() -> None:
 at_fork(after_in_child=_after_fork)
 
 
-@instead({"async with": "with resource.cached() as view:", "await": "view = resource.cached()"})
+@instead({})
 class View(Contents):
     """A local copy that follows the cluster. `with`, or the first use in a process, loads it."""
 

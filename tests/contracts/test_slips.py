@@ -15,13 +15,10 @@ import folkmoot.sync
 from folkmoot.core.diagnostics.usage_hints import instead
 
 SLIPS = [
-    ("with c: pass", "`async with folkmoot.open() as cluster:`"),
-    ("await c", "`async with folkmoot.open() as cluster:`"),
     (
         "c.lock('l', timeout=5)",
         "`cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)`",
     ),
-    ("await c", "`await cluster.start()`"),
     ("await folkmoot.open('memory://').map('m').get('k')", "`await cluster.start()`"),
     ("c.counter('n', bound=(0, 1))", "write bounds="),
     ("c.counter('n', bounds=5)", "(lowest, highest)"),
@@ -42,7 +39,6 @@ SLIPS = [
     ("folkmoot.NodeConfig(members=('a:1',))", "write folkmoot.Member(...) for each"),
     ("with c.lock('l'): pass", "`async with lock:`"),
     ("with c.lock('l').hold(): pass", "`async with ... as held:`"),
-    ("await c.lock('l').hold()", "`async with ... as held:`"),
     ("c.lock('l').hold(5)", "keyword arguments: timeout="),
     ("c.lock('l').locked()", "`(await lock.describe()).holder`"),
     ("await c.lock('l').release(5)", "5 is not a grant of <Lock 'l'>"),
@@ -102,11 +98,7 @@ SLIPS = [
 
 
 THREADS = [
-    ("async with c: pass", "`with folkmoot.sync.open() as cluster:`"),
     ("folkmoot.sync.open(timeout=5)", "`cluster.wait_ready(timeout=5)`"),
-    ("async with c.lock('l'): pass", "`with lock:`"),
-    ("async with c.lock('l').hold(): pass", "`with ... as held:`"),
-    ("await c.lock('l')", "`grant = lock.acquire()`"),
     (
         "c.lock('l', timeout=5)",
         "`cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)`",

@@ -10,6 +10,11 @@ The hints are added at run time, so type checkers still report the mistakes. Onl
 method are wrapped, and so become slower: those that a hint names, such as "release()", and
 non-async methods with keyword-only options, such as those that create watches and holds.
 
+A hint for a statement defines its special method, so the class appears to support that protocol.
+Caches, templates and dependency containers await, call or enter whatever appears to allow it. So
+there are no hints for `await` or a call, for `async with` in the sync API, or for entering a
+cluster. `tests/contracts/test_protocols.py` lists the statements that have one.
+
 Any layer may import this module, which imports only the foundation modules of `core`.
 """
 
@@ -39,7 +44,6 @@ _STATEMENTS = {
     "async with": ("__aenter__", "__aexit__"),
     "for": ("__iter__",),
     "async for": ("__aiter__",),
-    "await": ("__await__",),
     "in": ("__contains__",),
     "+=": ("__iadd__",),
     "-=": ("__isub__",),
@@ -51,7 +55,6 @@ _STATEMENTS = {
 READER = {
     "with": "async with ... as items:",
     "for": "async for item in items:",
-    "await": "item = await anext(items)",
     "get": "item = await anext(items)",
 }
 """Hints for streams that are entered with `async with` and then iterated."""
@@ -138,7 +141,7 @@ def explained(
     if not is_named and not has_options:
         return function
 
-    @functools.wraps(function, updated=())  # without the mark of `mark_as_async`
+    @functools.wraps(function)
     def call(*args: object, **options: object) -> object:
         try:
             return function(*args, **options)
@@ -165,7 +168,7 @@ def explained(
                 text = text.replace(function.__qualname__, public_name)
             raise raises(f"{text}: {hint}") from None
 
-    return call
+    return mark_as_async(call) if is_async else call
 
 
 def mark_as_async(function: Callable[..., T]) -> Callable[..., T]:

@@ -84,7 +84,7 @@ class _Party:
 DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
 
 
-@instead({"with": "async with barrier:", "await": "await barrier.enter()"})
+@instead({"with": "async with barrier:"})
 class DoubleBarrier(Waiting, Watchable):
     """A barrier that makes a fixed number of parties start and finish together.
 

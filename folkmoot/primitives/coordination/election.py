@@ -216,12 +216,7 @@ class Term(Grant, Generic[V]):
         await self.release()
 
 
-@instead(
-    {
-        "with": "async with election.campaign() as candidate:",
-        "await": "await campaign.wait_elected()",
-    }
-)
+@instead({"with": "async with election.campaign() as candidate:"})
 class Campaign(Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 
@@ -368,7 +363,6 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
     {
         "with": "async with election.lead() as term:",
         "async with": "async with election.lead() as term:",
-        "await": "async with election.lead() as term:",
         "is_leader": "term.held  # or is_leader on the result of election.campaign()",
         "release": "await term.resign()",
     }

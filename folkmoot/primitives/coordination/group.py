@@ -105,7 +105,6 @@ class Membership(EphemeralEntry[V]):
     {
         "with": "async with group.join(value) as me:",
         "async with": "async with group.join(value) as me:",
-        "await": "await group.members()",
         "for": "for name, value in (await group.members()).items():",
     }
 )

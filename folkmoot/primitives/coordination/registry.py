@@ -83,7 +83,6 @@ class Registration(EphemeralEntry[Instance]):
     {
         "with": 'async with registry.register("api", "10.0.0.1:80"):',
         "async with": 'async with registry.register("api", "10.0.0.1:80"):',
-        "await": 'await registry.instances("api")',
         "discover": 'await registry.instances("api")',
     }
 )

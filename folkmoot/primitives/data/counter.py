@@ -75,7 +75,6 @@ CounterChange = Counted | Resync[int]
 
 @instead(
     {
-        "await": "await counter.get()",
         "incr": "await counter.add(1)",
         "increment": "await counter.add(1)",
         "decr": "await counter.add(-1)",

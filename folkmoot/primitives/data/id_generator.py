@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@instead({"with": "await ids.next()", "await": "await ids.next()", "for": "await ids.next()"})
+@instead({"with": "await ids.next()", "for": "await ids.next()"})
 class IdGenerator(Proxy):
     """A generator of integer IDs that are unique across all clients.
 

@@ -26,7 +26,6 @@ V = TypeVar("V")
 @instead(
     {
         "with": "await value.get()",
-        "await": "await value.get()",
         "value": "await value.get()",
         "compare_and_set": "await value.replace(new, if_value=old)",
     }

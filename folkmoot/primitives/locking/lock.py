@@ -94,7 +94,6 @@ LockChange = Granted | Released | Lost | Resync[LockDescription]
 @instead(
     {
         "with": "async with lock:",
-        "await": "grant = await lock.acquire()",
         "locked": "(await lock.describe()).holder",
         "try_acquire": "await lock.acquire_nowait()",
         "acquire(blocking=)": "await lock.acquire()` to wait, or `await lock.acquire_nowait()",

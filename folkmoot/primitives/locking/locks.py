@@ -71,7 +71,7 @@ class Grants(dict[str, G]):
         return all(grant.held for grant in self.values())
 
 
-@instead({"with": "async with cluster.locks(...):", "await": "async with cluster.locks(...):"})
+@instead({"with": "async with cluster.locks(...):"})
 class Locks:
     """Several locks acquired together: `async with cluster.locks("a", "b") as held`."""
 

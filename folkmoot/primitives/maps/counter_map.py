@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 @instead(
     {
         "with": "await counts.add(key)",
-        "await": "await counts.add(key)",
         "+=": "await counts.add(key)",
         "incr": "await counts.add(key)",
     }

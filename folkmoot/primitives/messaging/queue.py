@@ -137,7 +137,6 @@ class QueueDescription:
     {
         "with": "async with queue.take() as task:",
         "async with": "async with queue.take() as task:",
-        "await": "await queue.get()",
         "for": "async with queue.take() as task:",
         "async for": "async with queue.take() as task:",
         "put_nowait": "await queue.put(value)",

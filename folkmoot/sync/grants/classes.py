@@ -58,7 +58,7 @@ V = TypeVar("V")
 
 
 @internal("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use")
-@instead({"async with": "with grant:", "await": "grant.release()"})
+@instead({})
 class Grant:
     """Ownership of a lock, permits, leadership or a job, with a fencing token.
 

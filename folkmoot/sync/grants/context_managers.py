@@ -42,7 +42,7 @@ E = TypeVar("E", bound=_held.Entered)
 G = TypeVar("G", bound=Grant)
 
 
-@instead({"async with": "with ... as held:", "await": "with ... as held:"})
+@instead({})
 class Guarded(Generic[G]):
     """A single-use context manager that acquires a grant on entry, and releases it on exit."""
 

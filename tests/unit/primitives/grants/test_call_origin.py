@@ -100,7 +100,7 @@ async def test_a_stale_holder_cannot_release_its_successors_grant(cluster):
 
 async def test_acquire_behaves_like_any_coroutine_function(cluster):
     lock = cluster.lock("l")
-    for method in (lock.acquire_nowait, cluster.semaphore("s").acquire):
+    for method in (lock.acquire, lock.acquire_nowait, cluster.semaphore("s").acquire):
         assert inspect.iscoroutinefunction(method)
         call = method()
         assert inspect.iscoroutine(call)
