@@ -1,4 +1,4 @@
-"""Update the generated parts of docs/: reference pages, tables of limits, and links to help texts.
+"""Update the generated parts of docs/: reference pages, methods, limits and links to help texts.
 
 They are committed, so that the manual can be read without building the site.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from website import commands, limits, links, tables
+from website import commands, limits, links, methods, tables
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
 GENERATED = {
@@ -30,7 +30,7 @@ def render(page: str) -> str:
     """Return the text that a page should have."""
     if page in GENERATED:
         return GENERATED[page]().replace("\n", f"\n\n{NOTICE}\n", 1)  # MkDocs needs the title first
-    text = (DOCS / page).read_text(encoding="utf-8")
+    text = methods.with_methods(page, (DOCS / page).read_text(encoding="utf-8"))
     return links.for_repository(page, limits.with_limits(page, text))
 
 

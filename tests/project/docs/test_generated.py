@@ -5,7 +5,7 @@ import re
 import pytest
 
 from folkmoot.primitives import BUILTIN_MACHINES
-from website import limits, links, refresh
+from website import limits, links, methods, refresh
 
 REMEDY = "run `python -m website.refresh`"
 COMMANDS = "reference/commands.md"
@@ -28,6 +28,31 @@ def test_the_commands_are_current():
 def test_every_primitive_lists_its_limits():
     assert limits.PRIMITIVES.keys() == {machine.type_name for machine in BUILTIN_MACHINES}
     assert limits.NOTES.keys() <= limits.PAGES.keys() <= set(refresh.pages())
+
+
+@pytest.mark.parametrize(
+    ("page", "row"),
+    [
+        ("counter", "| `add(n=1, **write)` | Add to the counter atomically. | The new value |"),
+        ("map", "| `wait_for(key, *, equals=..., timeout=None)` |"),
+        ("map", "| `Entry` or `None` |"),
+        ("map", "| `Entry` | `value`, `version`, `ttl` |"),
+        ("lock", "| A context manager that yields a `Grant` |"),
+        ("group", "| `share(keys, **read)` |"),
+    ],
+)
+def test_an_outdated_table_of_methods_is_replaced(page, row):
+    text = methods.with_methods(f"primitives/{page}.md", f"{methods.START}outdated{methods.END}")
+    assert row in text
+    assert "outdated" not in text
+
+
+def test_a_page_cannot_omit_its_table_or_a_method(monkeypatch):
+    with pytest.raises(ValueError, match="exactly one block"):
+        methods.with_methods("primitives/id_generator.md", "# ID generator\n")
+    monkeypatch.setitem(methods.ORDER, "IdGenerator", {"": "next describe"})
+    with pytest.raises(ValueError, match=r"differ in \['block'\]"):
+        refresh.render("primitives/id_generator.md")
 
 
 def test_an_outdated_limit_is_replaced():
