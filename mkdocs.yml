@@ -177,6 +177,7 @@ nav:
           - internals/shared.md
           - internals/unsynced.md
           - internals/platforms.md
+          - internals/private-names.md
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md

@@ -129,6 +129,8 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     ),
 }
 """For each check: how much it covered, from its table."""
+CAVEATS = {"namespaces": "one fault cost locks in 3 of 11 repeats"}
+"""For a check that passes only sometimes: what the summary adds to its latest result."""
 
 
 def renew(page: Path, name: str, commit: str) -> bool:
@@ -168,6 +170,8 @@ def summarize(summary: str, page: Path) -> str:
                 raise
             amount = "Incomplete"
         verdict = "Passed" if has_passed else "**FAILED**"
+        if caveat := CAVEATS.get(match["name"]):
+            verdict += f"; {caveat}"
         return f"{match['method']} {amount} | {verdict} | {heading['version']} |"
 
     return SUMMARY_ROW.sub(row, summary)

@@ -20,6 +20,8 @@ _TCP_RTO_MAX_MS = 44
 def set_options(sock: socket.socket, silence_max_s: float) -> None:
     """Disable Nagle's algorithm, and time out if data is unacknowledged for `silence_max_s`.
 
+    The timeout also ends a connection whose live peer leaves its receive buffer full.
+
     An idle connection has no data to acknowledge, so it gets keep-alive probes. If its peer has
     vanished, it ends after about four times `silence_max_s`.
     """

@@ -40,6 +40,8 @@ _AHEAD = 4
 _SHOWN = ("elections", "crashes", "partitions", "entries committed", "snapshots installed")
 _RATED = ("elections", "crashes", "entries committed")
 """Counters reported per CPU second. Unlike seeds per second, they do not reward shorter runs."""
+_CLUSTER_ROWS = ("partitions", "entries committed", "snapshots installed", SLOW_SERVER, *APPLIED)
+"""Rows that one-host runs do not count."""
 
 
 @attrs.define
@@ -172,5 +174,7 @@ class Tally:
                 f"{self.counts[name] / (self.cpu_s or 1):,.1f} {name}" for name in _RATED
             ),
         }
+        if not self.clusters:
+            rows = {name: value for name, value in rows.items() if name not in _CLUSTER_ROWS}
         lines = [f"| {name} | {value} |" for name, value in rows.items()]
         return "\n".join(["| simulation | |", "|---|---|", *lines])
