@@ -83,6 +83,7 @@ async def test_a_mock_of_a_lock_can_be_awaited():
         lock.acquire.assert_awaited_once()
 
 
+@pytest.mark.real_time
 @both_apis
 @pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning")
 async def test_a_container_can_use_every_protocol_that_a_cluster_claims(api):

@@ -88,6 +88,7 @@ def test_suites_quarters_and_named_paths(tmp_path):
 @pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
 def test_children_of_a_background_run_ignore_no_signal(pytestconfig):
     child = "import signal as s; print(*(s.getsignal(one) == s.SIG_IGN for one in (1, 2, 3)))"
-    run = f"import tests.conftest, os, sys; os.execl(*[sys.executable] * 2, '-c', {child!r})"
+    run = "import tests.support.surroundings, os, sys;"
+    run += f"os.execl(*[sys.executable] * 2, '-c', {child!r})"
     command = ["sh", "-c", 'trap "" HUP INT QUIT; exec "$@"', "sh", sys.executable, "-c", run]
     assert subprocess.check_output(command, cwd=pytestconfig.rootpath) == b"False False False\n"

@@ -13,6 +13,8 @@ from tests.support.core.lone_node import LoneNode
 from tests.support.sync.threads import Join
 from tests.support.tables import TABLES, Table
 
+pytestmark = pytest.mark.real_time
+
 each = pytest.mark.parametrize("kind", TABLES)
 each_that_waits = pytest.mark.parametrize("kind", [name for name in TABLES if TABLES[name].wait])
 

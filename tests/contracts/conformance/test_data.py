@@ -13,6 +13,8 @@ from tests.support.core.lone_node import LoneNode
 from tests.support.core.sample_machines import Shop
 from tests.support.sync.threads import Join
 
+pytestmark = pytest.mark.real_time
+
 
 @attrs.frozen
 class User:

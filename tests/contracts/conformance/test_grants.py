@@ -13,6 +13,8 @@ import folkmoot
 from tests.support.core.lone_node import LoneNode
 from tests.support.sync.threads import Join
 
+pytestmark = pytest.mark.real_time
+
 
 async def until_waiting(lock: Any) -> None:
     """Return when a client waits for it."""

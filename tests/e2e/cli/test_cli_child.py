@@ -1,6 +1,7 @@
 """A command under a grant: its exit code, its signals, and its end."""
 
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -205,7 +206,7 @@ async def test_descendants_outside_its_group_are_ended_too(tmp_path: Path, leave
         f"import os, signal, time; os.{leaves}; signal.signal(15, signal.SIG_IGN); "
         "print(os.getpid(), flush=True); time.sleep(20)"
     )
-    script = f"{sys.executable} -c '{job}' > {tmp_path}/pid; echo done"
+    script = f"{shlex.quote(sys.executable)} -c '{job}' > {tmp_path}/pid; echo done"
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(lambda: run(script, grace_s=0.2))
         pid = int(await wait_for(tmp_path / "pid"))

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -215,7 +216,7 @@ def test_a_stream_ends_with_its_reader(run: Run, cluster: LocalCluster, argument
     """Also where nothing more comes that would be written in vain."""
     run("set", "quiet", "k", "v")
     run("pub", "quiet-topic", "m")
-    program = f"{sys.executable} -m folkmoot.cli --url {cluster.url} {arguments}"
+    program = f"{shlex.quote(sys.executable)} -m folkmoot.cli --url {cluster.url} {arguments}"
     done = subprocess.run(
         ["bash", "-c", f"({program}; echo $? >&2) | true"],
         capture_output=True,

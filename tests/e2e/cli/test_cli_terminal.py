@@ -2,6 +2,7 @@
 
 import os
 import select
+import shlex
 import shutil
 import signal
 import subprocess
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.skipif(
     not (shutil.which("bash") and shutil.which("setsid")), reason="no bash"
 )
 
-FOLKMOOT = f"{sys.executable} -m folkmoot"
+FOLKMOOT = f"{shlex.quote(sys.executable)} -m folkmoot"
 UNTIL_GO = "until [ -e go ]; do sleep 0.05; done"
 
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -21,7 +22,7 @@ def environment(url: str, tmp_path: Path) -> dict[str, str]:
     given = dict(re.findall(r"^(\w+)=(.*)$", CRONTAB, re.M))
     assert given["FOLKMOOT_URL"].startswith("folkmoot://")
     program = tmp_path / "folkmoot"
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m folkmoot.cli "$@"\n')
+    program.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m folkmoot.cli "$@"\n')
     program.chmod(0o755)
     return {"FOLKMOOT_URL": url, "PATH": f"{tmp_path}:{os.defpath}", "HOME": str(tmp_path)}
 

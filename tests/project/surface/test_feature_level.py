@@ -76,6 +76,7 @@ async def test_only_a_real_deletion_ends_a_watch():
                 await anext(watch)
 
 
+@pytest.mark.real_time
 async def test_level_1_replays_as_written_and_is_raised_before_the_first_command(level_1, tmp_path):
     async with folkmoot.open(tmp_path, machines=[Announcer]) as cluster:
         with pytest.raises(folkmoot.ResourceBroken):
@@ -101,6 +102,7 @@ async def test_bulk_operations_are_bounded_by_the_frame(tmp_path):
         assert await cluster.map("m").get_many(MANY) == MANY
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("exists", [False, True])
 async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists, tmp_path):
     async with large_frames(tmp_path) as cluster:

@@ -16,6 +16,7 @@ def test_documented_errors_are_exported():
     assert folkmoot.OtherCluster is errors.OtherCluster
 
 
+@pytest.mark.real_time
 async def test_bare_word_creates_a_directory_with_a_warning(tmp_path, monkeypatch, caplog):
     monkeypatch.chdir(tmp_path)
     for expected in (1, 2):

@@ -15,6 +15,8 @@ from folkmoot.admin.questions import Conversation
 from folkmoot.api.stored_values import describe_stored, record_codec
 from folkmoot.core.client.client import Client
 
+pytestmark = pytest.mark.real_time
+
 
 class Console:
     def __init__(self, node):

@@ -85,6 +85,7 @@ async def test_running_jobs_are_listed_without_data_and_revoked_by_token(node, c
     assert "already ended" in await ask(node, f"{revoke}&token={token}&then=bury", 409)
 
 
+@pytest.mark.real_time
 async def test_only_revoking_a_job_finishes_an_upgrade(tmp_path, monkeypatch):
     monkeypatch.setattr("folkmoot.admin.app.PAGE_TIMEOUT_S", 1000)
     admin = folkmoot.AdminConfig(anonymous_actions=True)

@@ -213,12 +213,14 @@ async def test_a_closed_cluster_says_so_and_is_not_entered_again() -> None:
             raise AssertionError("not reached")
 
 
+@pytest.mark.real_time
 async def test_a_directory_is_durable(tmp_path: Path) -> None:
     for expected in (1, 2):
         async with folkmoot.open(tmp_path / "data") as cluster:
             assert (await cluster.counter("n").add(1)) == expected
 
 
+@pytest.mark.real_time
 async def test_a_cluster_is_reached_over_tcp() -> None:
     async with (
         over_tcp() as server,
@@ -229,6 +231,7 @@ async def test_a_cluster_is_reached_over_tcp() -> None:
         assert (await cluster.status())["node_id"] == 1
 
 
+@pytest.mark.real_time
 async def test_a_wrong_address_is_named_within_the_callers_timeout() -> None:
     async with folkmoot.open("folkmoot://127.0.0.1:1") as cluster:
         with pytest.raises(
@@ -331,6 +334,7 @@ async def test_a_clients_figures(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
+@pytest.mark.real_time
 async def test_a_failed_start_raises_and_leaves_the_cluster_unusable(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path):
         second = folkmoot.open(tmp_path)
@@ -340,6 +344,7 @@ async def test_a_failed_start_raises_and_leaves_the_cluster_unusable(tmp_path: P
             await second.counter("n").add(1)
 
 
+@pytest.mark.real_time
 async def test_an_embedded_server_that_stops_tells_those_who_use_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -411,6 +416,7 @@ async def test_opening_a_resource_without_settings_gives_no_warning() -> None:
         assert (await cluster.semaphore("s").describe()).holders
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
 async def test_unrelated_files_in_the_data_directory_are_kept(tmp_path: Path, name: str) -> None:
     """Reproduces files that were deleted as the remains of a crash."""

@@ -9,6 +9,8 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.replica.membership import lifecycle
 from folkmoot.core.state import journal
 
+pytestmark = pytest.mark.real_time
+
 KEYS = {f"secret/{n}": n for n in range(3)}
 
 

@@ -93,6 +93,7 @@ def compiled(use, *, blocking):
     return names["use"]
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("use", USES)
 async def test_async(use):
     async with folkmoot.open(URL) as cluster, folkmoot.open(URL) as other:

@@ -177,6 +177,7 @@ async def test_a_machine_that_fails_in_the_middle_is_raised() -> None:
                 t.do(cluster.counter("c").add)
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("has_level", [True, False])
 async def test_a_fault_after_a_codec_was_just_recorded(has_level, tmp_path, monkeypatch) -> None:
     if not has_level:
@@ -408,6 +409,7 @@ async def test_more_than_the_servers_take_before_they_have_said_so() -> None:
         await it.map().set("k", 1)
 
 
+@pytest.mark.real_time
 async def test_transactions_work_in_the_sync_api() -> None:
     async with over_tcp() as server:
         url = server.url

@@ -16,6 +16,8 @@ from folkmoot.gateway.state import Gateway
 from tests.support.gateway.harness import problem, running
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 OVERLOADED = (503, "overloaded", "no")
 PUT = "PUT /v1/values/v HTTP/1.1\nHost: localhost\n"
 

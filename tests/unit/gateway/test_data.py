@@ -8,6 +8,8 @@ import folkmoot
 from tests.support.gateway.harness import problem, running
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 FAILED = (412, "condition_failed", "no")
 
 

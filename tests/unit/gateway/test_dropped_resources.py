@@ -6,6 +6,8 @@ from folkmoot.gateway import feeds
 from tests.support.dropped import open_resources, without_collector
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture(autouse=True)
 def _no_collector(monkeypatch):

@@ -16,6 +16,8 @@ from folkmoot.gateway.settings import Settings
 from tests.support.gateway.harness import Api, problem, running, until_waiting
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 LOST = (410, "grant_lost", "no")
 BUSY = (409, "not_granted", "no")
 DRAINING = (503, "draining", "no")

@@ -11,6 +11,8 @@ from folkmoot.gateway.settings import Limits
 from tests.support.gateway.harness import problem, running
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 EVENT_SOURCE = {"Accept": "text/event-stream"}
 BIG = 1767088800123456789
 

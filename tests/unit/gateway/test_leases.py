@@ -10,6 +10,8 @@ import folkmoot
 from tests.support.gateway.harness import problem, running, until_waiting
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 LOST = (410, "grant_lost", "no")
 LEASE_LOST = (410, "lease_lost", "no")
 BUSY = (409, "not_granted", "no")

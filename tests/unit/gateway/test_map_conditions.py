@@ -7,7 +7,7 @@ import folkmoot
 from tests.support.gateway.harness import problem
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = pytest.mark.real_time
 
 FAILED = (412, "condition_failed", "no")
 each_path = pytest.mark.parametrize("path", ["maps/m/keys/k", "values/m"])

@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.mark.parametrize(
     ("line", "body", "status", "expected"),

@@ -10,6 +10,8 @@ from folkmoot.gateway.settings import Limits
 from tests.support.gateway.harness import running
 from tests.support.polling import until
 
+pytestmark = pytest.mark.real_time
+
 
 async def test_watch_resumes_within_a_revision_on_any_gateway(node):
     url, path = node.client_address, "maps/m/events"

@@ -75,6 +75,7 @@ async def test_durations_of_nothing(cluster) -> None:
         cluster.rate_limiter("mails", rate=1, per=0)
 
 
+@pytest.mark.real_time
 async def test_grants_of_a_killed_embedded_server_are_free_at_the_next_start(
     tmp_path: Path,
 ) -> None:
@@ -91,6 +92,7 @@ async def test_grants_of_a_killed_embedded_server_are_free_at_the_next_start(
             assert await cluster.queue("jobs").get() == "job"
 
 
+@pytest.mark.real_time
 async def test_a_lock_offered_for_hand_over_survives_an_embedded_restart(tmp_path: Path) -> None:
     async with folkmoot.open(tmp_path) as old:
         await old.lock("nightly").acquire()

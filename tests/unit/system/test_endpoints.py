@@ -12,6 +12,8 @@ import pytest
 
 from folkmoot.system import endpoint, event_loop, loopback, ownership, unix_sockets
 
+pytestmark = pytest.mark.real_time
+
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs file modes")
 
 

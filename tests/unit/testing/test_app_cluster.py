@@ -70,6 +70,7 @@ async def prepared(folkmoot_app_cluster):
     await folkmoot_app_cluster.counter("n").add(10)
 
 
+@pytest.mark.real_time
 async def test_an_async_test_shares_it_with_a_fixture_and_the_code(prepared, folkmoot_app_cluster):
     async with folkmoot.open(URL) as cluster:
         assert await cluster.counter("n").add(1, timeout=5) == 11

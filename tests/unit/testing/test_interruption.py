@@ -11,6 +11,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
@@ -100,11 +101,15 @@ def test_an_interrupt_abandons_a_task_that_swallows_every_exception(
 ) -> None:
     async def deaf() -> None:
         interrupt()
+        for _ in range(2):
+            with pytest.raises(error):
+                signal.raise_signal(repeated.get())
         while True:
-            with suppress(asyncio.CancelledError, error):
-                while True:  # noqa: ASYNC110 - a signal between two blocks would end the task
-                    await asyncio.sleep(0)
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0)
 
+    repeated = SimpleQueue()  # the task raises these itself, so that they arrive at a known line
+    monkeypatch.setattr(virtual_time, "signal_thread", lambda _, number: repeated.put(number))
     monkeypatch.setattr(virtual_time, "_REPEAT_S", 0.05)
     # conftest.py never unfreezes, so the abandoned task would be reported after the last test.
     monkeypatch.setattr(virtual_time.gc, "freeze", lambda: None)

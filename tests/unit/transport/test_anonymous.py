@@ -27,6 +27,7 @@ def with_token(folder: Path, cluster: str) -> TcpTransport:
     return TcpTransport(credentials=credentials_in(config))
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("anonymous", [True, False])
 async def test_only_a_listener_that_asks_for_it_lets_it_in(tmp_path: Path, anonymous: bool) -> None:
     world, near, far = World("tls"), Notes(), Notes()
@@ -40,6 +41,7 @@ async def test_only_a_listener_that_asks_for_it_lets_it_in(tmp_path: Path, anony
         assert [one.identity for one in far.links] == ([""] if anonymous else [])
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     ("host", "cluster", "why"), [("server", "there", "'there'"), ("client", "here", "not a server")]
 )

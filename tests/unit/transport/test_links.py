@@ -24,6 +24,8 @@ from tests.support.transport.world import (
     frame,
 )
 
+pytestmark = pytest.mark.real_time
+
 ASYNCIO = ("asyncio", {"use_uvloop": False})
 UVLOOP = ("asyncio", {"use_uvloop": True})
 TRIO: tuple[str, dict[str, Any]] = ("trio", {})

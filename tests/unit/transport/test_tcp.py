@@ -33,6 +33,8 @@ from tests.support.transport.world import (
     raw_connection,
 )
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture(
     scope="module",
@@ -191,9 +193,9 @@ async def test_a_peer_that_never_ends_its_side_is_not_waited_for(world: World) -
         with raw_connection(listener.address) as peer:
             await notes.until(lambda notes: notes.links)
             notes.links[0].send(frame("bye"))
+            assert await anyio.to_thread.run_sync(peer.recv, 100) == frame("bye")
             notes.links[0].close("enough")
             await notes.until(lambda notes: notes.reasons)
-            assert peer.recv(100) == frame("bye")
     assert notes.reasons == ["enough"]
 
 

@@ -25,6 +25,7 @@ async def address(tmp_path):
         yield member.client_address
 
 
+@pytest.mark.real_time
 async def test_client_timeout_mentions_tls(address):
     async with folkmoot.open(f"folkmoot://{address}") as cluster:
         message = ""
@@ -36,6 +37,7 @@ async def test_client_timeout_mentions_tls(address):
     assert "folkmoot certs issue client" in failure_of(caught.value).hint
 
 
+@pytest.mark.real_time
 async def test_joining_server_mentions_tls_and_not_a_new_cluster(address, monkeypatch):
     (member,) = plan(1, 0)
     own = {"peer_address": member.peer_address, "client_address": member.client_address}

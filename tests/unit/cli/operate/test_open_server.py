@@ -12,6 +12,7 @@ from folkmoot.node import Node, check_plain_text
 LOCAL = NodeConfig(client_address="127.0.0.2:1", peer_address="localhost:2")
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     "config",
     [
@@ -32,6 +33,7 @@ async def test_a_public_address_without_tls_is_refused_unless_insecure_is_set(
     assert "TLS is not configured" in caplog.text
 
 
+@pytest.mark.real_time
 async def test_the_plain_text_check_uses_the_listening_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

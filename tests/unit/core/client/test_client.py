@@ -540,6 +540,7 @@ async def test_a_client_is_entered_once() -> None:
             await client.__aenter__()
 
 
+@pytest.mark.real_time
 async def test_use_from_another_thread_is_noticed() -> None:
     async with pair() as (client, _):
         errors: list[BaseException] = []

@@ -13,6 +13,8 @@ import trio.testing
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime.wakeup import Waiter, Wakeup
 
+pytestmark = pytest.mark.real_time
+
 SAFETY_S = 10.0
 UVLOOP = {"use_uvloop": True}
 

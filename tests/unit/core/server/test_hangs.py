@@ -27,7 +27,7 @@ from tests.support import hanging
 from tests.support.hanging import Hanging, set_hang
 from tests.support.polling import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = pytest.mark.real_time
 LIMIT_S = 0.2
 
 

@@ -275,6 +275,7 @@ async def test_after_a_pause_check_and_exit_see_the_deadline_before_the_loop_doe
                     held.check()
 
 
+@pytest.mark.real_time
 async def test_check_in_a_thread(rigged) -> None:
     client = await rigged.client()
     with pytest.raises(LockLost):

@@ -17,6 +17,7 @@ async def await_what_was_cancelled(_: object) -> None:
     await future
 
 
+@pytest.mark.real_time
 async def test_a_cancellation_that_a_thread_notices_first_costs_no_attempt() -> None:
     scope = anyio.CancelScope()
 

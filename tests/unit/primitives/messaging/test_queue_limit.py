@@ -7,6 +7,7 @@ from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness
 
 
+@pytest.mark.real_time
 async def test_limits_equal_to_the_initial_ones_are_kept(tmp_path):
     async with folkmoot.open(tmp_path) as cluster:
         await cluster.queue("size", size=2).limit(size=2)

@@ -1,0 +1,55 @@
+"""A pytest plugin that gives the tests and their child processes the same surroundings anywhere."""
+
+import os
+import re
+import signal
+import sysconfig
+
+import pytest
+
+from folkmoot.system import descriptors
+from folkmoot.system.interrupts import available_signals
+
+# No test may reach the developer's own cluster, broker, bucket, collector or proxy.
+LIBRARY_VARIABLES = (
+    "(FOLKMOOT|AWS|CELERY|DJANGO|FLASK|GEVENT|GUNICORN|OTEL|PROMETHEUS|UVICORN|UWSGI)_.*"
+    "|(HTTPS?|ALL)_PROXY|WEB_CONCURRENCY|NOTIFY_SOCKET|PYTEST_ADDOPTS"
+    "|PYTHON(ASYNCIODEBUG|DEVMODE|IOENCODING|SAFEPATH|UNBUFFERED|WARNINGS)"
+)
+TERMINAL_VARIABLES = "(FORCE|NO)_COLOR|(PY|PYTHON)_COLORS|CLICOLOR.*|COLORTERM|TTY_.*|COLUMNS|LINES"
+
+
+def _remove_variables(pattern: str) -> None:
+    for name in list(os.environ):
+        if re.fullmatch(pattern, name, re.IGNORECASE):
+            del os.environ[name]
+
+
+def _restore_signals() -> None:
+    """Let child processes behave as if the tests ran in the foreground.
+
+    A background job ignores SIGINT and SIGQUIT, nohup ignores SIGHUP, and child processes inherit
+    that. They do not inherit a handler.
+    """
+    for number in available_signals("SIGINT", "SIGQUIT", "SIGHUP"):
+        if signal.getsignal(number) == signal.SIG_IGN:
+            is_ctrl_c = number == signal.SIGINT
+            signal.signal(number, signal.default_int_handler if is_ctrl_c else lambda *_: None)
+
+
+_remove_variables(LIBRARY_VARIABLES)  # now, because some libraries read them on import
+_restore_signals()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart() -> None:
+    _remove_variables(TERMINAL_VARIABLES)  # by now, pytest has chosen its own colours
+    os.environ.update(
+        TERM="xterm",
+        # Hints then name the program `folkmoot`, wherever the checkout is.
+        PATH=os.pathsep.join([sysconfig.get_path("scripts"), *os.get_exec_path()]),
+        AWS_CONFIG_FILE=os.devnull,
+        AWS_SHARED_CREDENTIALS_FILE=os.devnull,
+        AWS_EC2_METADATA_DISABLED="true",
+    )
+    descriptors.raise_limit()
