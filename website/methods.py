@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import PurePosixPath
-from typing import Any
+from typing import Any, get_overloads
 
 import attrs
 
@@ -192,12 +192,14 @@ def _arguments(method: Callable[..., Any]) -> str:
 
 def _result(method: Callable[..., Any]) -> str:
     """Return the type of the result, or its description if the type would say too little."""
-    annotation = re.sub(r"(?<!list)\[V\]", "", inspect.signature(method).return_annotation)
+    signature = inspect.signature(next(iter(get_overloads(method)), method))
+    annotation = re.sub(r"(?<!list)\[V\]", "", signature.return_annotation)
     described = _first_paragraph((inspect.getdoc(method) or "").partition("Returns:\n")[2])
     if guarded := re.fullmatch(r"Guarded\[(\w+)\]", annotation):
         return f"A context manager that yields a `{guarded[1]}`"
     if described and not _documented().keys() & re.findall(r"\w+", annotation):
-        return described.partition(". ")[0].removesuffix(".")
+        sentence = described.partition(". ")[0].removesuffix(".")
+        return f"{sentence}, as a `dict`" if annotation.startswith("dict") else sentence
     annotation = re.sub(r"^Watch\[.*", "Watch", annotation)
     return " or ".join(f"`{one}`" for one in annotation.split(" | "))
 
