@@ -23,7 +23,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from folkmoot.core.cancellation.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.errors import ConfigError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import running_task
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
@@ -44,7 +44,7 @@ class Node:
     """A server that runs in this process for the duration of an `async with` block.
 
     Leaving the block transfers leadership, finishes requests in flight and flushes the log. If a
-    failure such as `StorageError` stops the server, the block raises it.
+    failure such as `StorageError` stops the server, the block raises it, with `applied == "maybe"`.
 
     Args:
         config: The server's settings.
@@ -161,6 +161,9 @@ class Node:
             with self._server_scope, self._logging_hangs():
                 await self.server.run(task_status=task_status)
         except Exception as error:
+            if self._is_started and isinstance(error, FolkmootError):
+                # Closing raises this in place of the error of any call that it has interrupted.
+                error.applied = "maybe"
             self.failed = error
             raise
         finally:

@@ -479,7 +479,7 @@ class ReplayMismatch(StorageError):
 
 
 class StorageFull(StorageError):
-    """A server is out of disk space or memory, or nearly so. The command was not applied.
+    """A server is out of disk space or memory, or nearly so. A rejected command is not applied.
 
     After a rejected command, the session, reads and commands that free space continue to work. The
     message names the server and what it lacks.
@@ -491,7 +491,8 @@ class StorageFull(StorageError):
     If other programs fill the disks, the affected members still store heartbeats, and deletes with
     up to 1 KiB of arguments, such as by position or prefix. Once the log has no space at all,
     nothing commits until you free some. A server stops only if another program takes the space in
-    the moment between its check and its write.
+    the moment between its check and its write, or fills a copy-on-write file system such as Btrfs.
+    Closing an embedded cluster then raises this error with `applied == "maybe"`.
 
     Available memory is the lowest of what the host, its cgroups (counting cached files as free)
     and `ulimit -v` allow.

@@ -17,6 +17,7 @@ Read the modules in this order:
    a child process, with the help of `machines.py` and `entries.py`.
 5. `lost_attributes.py` compares machines before and after a trial's snapshot, and
    `needed_machines.py` finds the machines that a directory needs without replaying it.
+6. `verification.py` lists a directory's damage.
 
 May import `core`, `primitives` and the layers below them.
 """

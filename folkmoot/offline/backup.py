@@ -23,11 +23,9 @@ import attrs
 
 from folkmoot.core.budget.host import fits
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import (
-    StorageFull,
-    UsageError,
-)
+from folkmoot.core.errors import StorageError, StorageFull, UsageError
 from folkmoot.core.server.hangs.watch import logging_hangs
+from folkmoot.core.server.lost_entries import LostEntries
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.storage.backups.backup_file import COUNTS_DOWNTIME, BackupResource, BackupWriter
@@ -70,6 +68,7 @@ class Saved:
     """A description of each resource or range of entries that was omitted."""
     is_erased: bool | None = None
     """Whether all deleted data was erased from the backup, or None if that was not requested."""
+    lost_entries: LostEntries | None = None
 
     def as_data(self) -> dict[str, Any]:
         """Return the JSON form, whose fields are stable across releases."""
@@ -147,10 +146,11 @@ class SaveTarget:
         path = within / f"{self.path.name}.{secrets.token_hex(4)}.work.partial"
         try:
             yield DirectoryFiles(path)
-        except StorageFull as error:
-            if str(path) not in str(error):
-                raise  # another disk is full
-            raise NoRoomToSave(
+        except StorageError as error:
+            is_full = isinstance(error, StorageFull)
+            if str(path) not in str(error) or (os.path.exists(path) and not is_full):
+                raise  # another location would not help
+            raise (NoRoomToSave if is_full else StorageError)(
                 f"the working copy for {self.path} cannot be written (`snapshot save --work-in DIR`"
                 f" and `recover --to DIR` make it elsewhere): {Exception.__str__(error)}"
             ) from error
@@ -243,8 +243,9 @@ def saved_offline(
         setting = COUNTS_DOWNTIME if (directory / COUNT_DOWNTIME).exists() else ""
         file.finish(writer, f"{creator()}, from {directory}{setting}", counted)
         is_erased = not member.store.snapshot.unerased_files(member.store.compaction.index)
+        erased = is_erased if erase else None
         yield Saved(
-            path, writer, counted, file.public, entries, left_out, is_erased if erase else None
+            path, writer, counted, file.public, entries, left_out, erased, member.lost_entries
         )
 
 

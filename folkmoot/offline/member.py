@@ -17,6 +17,7 @@ import attrs
 from folkmoot.core.budget.host import fits
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import DirectoryLocked, UsageError
+from folkmoot.core.server.lost_entries import LostEntries, find_lost_entries
 from folkmoot.core.server.replay import EntryFault, Replay, cut_before
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
@@ -45,6 +46,7 @@ class StoppedMember:
     """The member's log and snapshot. Writes go to a working copy."""
     config: NodeConfig
     registry: Registry
+    lost_entries: LostEntries | None = None
 
     @property
     def log_entries(self) -> int:
@@ -158,7 +160,10 @@ def stopped_member(
         overlay.lock()  # lock now: the manifest is changed below, before the store is opened
         if trimmed:  # damage before the snapshot's end must not stop a rescue
             manifest.replace_manifest(overlay, replay_manifest(manifest.load_manifest(overlay)))
-        yield _member(directory, LogStore(overlay, config.storage, None), config, machines)
+        store = LogStore(overlay, config.storage, None)
+        if (lost := find_lost_entries(store)) and not store.last_index:
+            raise UsageError(f"{lost.describe(directory)}: use another member, or a backup")
+        yield attrs.evolve(_member(directory, store, config, machines), lost_entries=lost)
 
 
 @contextmanager

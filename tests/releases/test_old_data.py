@@ -38,6 +38,16 @@ def expected(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     return found
 
 
+def test_no_directory_is_reported_as_damaged(expected, tmp_path, monkeypatch):
+    codes = []
+    for directory in (one.parent for one in tmp_path.rglob("MANIFEST")):
+        with monkeypatch.context() as patch:
+            for keyring in directory.parent.glob("keyring"):
+                patch.setenv("FOLKMOOT_STORAGE_KEYRING", str(keyring))
+            codes.append(app.run(["log", "verify", str(directory)]))
+    assert set(codes) == {0}
+
+
 def lay_out(directory: Path, count: int) -> LocalCluster:
     """The ports of back then may be taken, so the servers move to others."""
     members = plan(count, 0)

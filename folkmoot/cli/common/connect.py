@@ -30,8 +30,10 @@ class Warnings(logging.Handler):
         self._options = options
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Print the record as a notice. --json suppresses notices, but not the final error."""
-        self._options.notice(record.getMessage())
+        """Print the record as a notice. --json suppresses notices, except those of lost data."""
+        event = getattr(record, "folkmoot_event", "")
+        is_loss = event == "file_system" and record.levelno >= logging.ERROR
+        (self._options.warn if is_loss else self._options.notice)(record.getMessage())
 
 
 @contextmanager

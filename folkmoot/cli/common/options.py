@@ -56,6 +56,7 @@ class Options:
         Commands update this after each write, so that a later failure, even in printing the result,
         is not reported as if nothing had changed.
         """
+        self.deferred_warnings: list[str] = []
         self._output: Output | None = None
         self._output_file: IO[str] | None = None
 
@@ -124,6 +125,12 @@ class Options:
 
         if not self.json:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
+
+    def warn(self, text: str) -> None:
+        """Print a notice of lost data. --json defers it, because an error must be printed alone."""
+        self.notice(text)
+        if self.json:
+            self.deferred_warnings.append(f"folkmoot: {typed(text)}\n")
 
     def command(self, *words: str) -> str:
         """Return a command to suggest, which uses the same cluster and settings as this one."""

@@ -112,14 +112,15 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
 @click.argument("directory", type=DataDirectory())
 @click.pass_obj
 def verify(options: Options, directory: Path) -> int:
-    """Verify every checksum in DIRECTORY.
+    """Verify the log and the snapshot in DIRECTORY.
 
     Checks the hard state, MANIFEST, log segments and their checksum chain, and snapshot files.
-    Lists each problem with its file and offset. Exits with 74 if data is corrupt, and with 0
+    It does not read the earlier states in rescue/. Lists each problem with its file and offset.
+    Exits with 74 if data is corrupt or the log is shorter than at the last clean stop, and with 0
     otherwise.
 
-    Problems that the next start fixes automatically, such as a torn final write that was never
-    acknowledged, are listed as "repairable" and do not count as corruption.
+    Problems that the next start fixes automatically, such as a final write that a crash has torn,
+    are listed as "repairable" and do not count as corruption.
 
     It takes no lock. Piped columns: file, offset, kind (damage or repairable), description.
     """
@@ -316,11 +317,10 @@ def _exit_code(found: Examination) -> int:
 
 def _examined(options: Options, directory: Path) -> tuple[Examination, DirectoryFiles]:
     """Read and verify a data directory. Raises UsageError if the path is not one."""
-    from folkmoot.cli.common.progress_bar import progress
     from folkmoot.core.errors import UsageError
     from folkmoot.core.storage.disk.files import DirectoryFiles
-    from folkmoot.core.storage.examination import examine, size_bytes_of
     from folkmoot.core.storage.keyring import Keyring
+    from folkmoot.offline.verification import verify_directory
 
     if not any((directory / name).exists() for name in layout.ESSENTIAL):
         raise UsageError(
@@ -330,10 +330,7 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
     if holder:
         options.notice(f"in use by {holder}: writes in progress may appear torn")
     files = DirectoryFiles(directory, Keyring.load(options.load().node.storage.keyring))
-    with progress(options, "verifying", size_bytes_of(files)) as bar:
-        for found in examine(files):
-            bar.update(found.read_bytes)
-    return found, files
+    return verify_directory(options, "verifying", files), files
 
 
 def holder_of(directory: Path) -> str:
@@ -422,7 +419,7 @@ def _segment_rows(found: Examination) -> list[dict[str, object]]:
     return [
         {
             "segment": segment_name(one.entry.segment_id),
-            "first_index": one.entry.first_index,
+            "first_index": one.entry.first_index or None,
             "last_index": one.segment.last_index if one.segment else None,
             "batches": len(one.segment.firsts) if one.segment else None,
             "entries": one.entries,

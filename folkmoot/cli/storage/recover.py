@@ -209,6 +209,8 @@ def _show_result(
     options.out.show(data, text if options.out.is_terminal else f"{directory}\t{kept}")
     for left in left_out:
         options.notice(f"left out: {left}")
+    if result.lost_entries:
+        options.warn(f"{result.lost_entries.describe(kept)} from the new cluster")
     if held_s := max((one.timeout_ms / 1000 for one in result.state.sessions), default=0.0):
         options.notice(
             f"disconnected clients hold their locks for up to {held_s:g} s after the majority was "

@@ -129,9 +129,10 @@ def save(
     may have succeeded before a restart or on another member, the backup continues past it to
     include all acknowledged writes, which needs the corrected machine.
 
-    If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
-    you can delete. The leader compacts its log first, which needs free disk space, and then sends
-    the data at up to storage.transfer_bytes_per_s. A server can send four backups at once.
+    If the command fails, FILE is unchanged, unless only the final sync of its directory failed:
+    FILE is then the new backup. If it is killed, it can leave a FILE.*.partial, which you can
+    delete. The leader compacts its log first, which needs free disk space, and then sends the data
+    at up to storage.transfer_bytes_per_s. A server can send four backups at once.
 
     Piped columns: file, index, bytes. --json adds the term, epoch, cluster id, anything omitted
     (left_out), and counts of resources, entries, sessions and leases. Progress is a bar on a
@@ -164,6 +165,11 @@ def save(
             lambda: save_online(options, file, force=force, encrypt_for=encrypt_for, erase=erase)
         )
     _show_saved(options, file, saved)
+    if missing := saved.lost_entries:
+        options.warn(
+            f"{missing.describe(directory)} from {file}. Save another member if there is one, or "
+            f"restore with --after {missing.old_index}, so that no fencing token or ID repeats"
+        )
     # --before names an entry that a server has applied, so all earlier entries are committed.
     if saved.log_entries and before is None:
         options.notice(

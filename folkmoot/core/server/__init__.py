@@ -14,6 +14,7 @@ In reading order:
     the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail
     the network   incoming_links, peer, link_monitor
     startup       startup, applied_log, outcomes, missing_machines, joining, migration, downtime
+    damage        lost_entries
     machines      hangs
     offline use   replay
     memory        memory_upkeep, garbage_collector

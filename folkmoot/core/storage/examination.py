@@ -27,6 +27,7 @@ from folkmoot.core.storage.log.segment import (
     segment_name,
 )
 from folkmoot.core.storage.metadata import hard_state, known_faults
+from folkmoot.core.storage.metadata.applied_file import AppliedFile
 from folkmoot.core.storage.metadata.hard_state import Slot
 from folkmoot.core.storage.metadata.manifest import (
     Manifest,
@@ -52,7 +53,7 @@ class Finding:
     offset: int
     what: str
     is_damage: bool = True
-    """False if the next start will repair the problem without losing acknowledged data."""
+    """False if a crash can explain the problem, and the next start will repair it."""
 
 
 @lazy_attrs.define
@@ -98,6 +99,8 @@ class Examination:
     files: list[ExaminedFile] = attrs.field(factory=list)
     findings: list[Finding] = attrs.field(factory=list)
     read_bytes: int = 0
+    applied_index: int = 0
+    """The index in the file `applied`, or 0 if it cannot be verified."""
 
     @property
     def is_damaged(self) -> bool:
@@ -121,6 +124,9 @@ def examine(files: Files) -> Iterator[Examination]:
     Raises KeyMissing instead of recording a finding, because a missing key is not damage.
     """
     report = Examination()
+    with suppress(StorageError):  # read this first, because a running server's log grows
+        owner = decode_manifest(files.read(layout.MANIFEST)).identity
+        report.applied_index = AppliedFile(files).read(owner).last_index
     _examine_manifest(files, report)
     yield report
     _examine_hard_state(files, report)
@@ -239,7 +245,7 @@ def _examine_segment(files: Files, report: Examination, entry: SegmentEntry) -> 
         report.add_finding(name, segment.end, damage)
     elif why:
         used = len(data[segment.end :].rstrip(b"\0"))
-        what = f"a torn tail of {used} bytes, never acknowledged: {why}"
+        what = f"a torn tail of {used} bytes: {why}"
         report.add_finding(name, segment.end, what, is_damage=False)
 
 

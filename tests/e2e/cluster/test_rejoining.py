@@ -5,6 +5,7 @@ from contextlib import closing
 import anyio
 import pytest
 
+from folkmoot.cli.common.options import Options
 from folkmoot.core.config import JoinConfig, StorageConfig
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.protocol.log_write import HardState, Write
@@ -12,6 +13,7 @@ from folkmoot.core.replica.membership import changes
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.metadata.hard_state import HardStateFile
 from folkmoot.node import Node
+from folkmoot.offline.verification import verify_directory
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.memory import MemoryTransport
 from tests.support.nodes import (
@@ -22,6 +24,7 @@ from tests.support.nodes import (
     remove,
 )
 from tests.support.polling import until
+from tests.support.storage.harness import zero_end_of_log
 
 __all__ = ["machines"]
 
@@ -75,6 +78,46 @@ async def test_abandoned_join_is_retried_with_the_same_directory(machines, monke
     await until(lambda: has_settled(second, [1, 3]))
     counter = Counter((await machines.client(2, prefer_leader=False)).resource("hits", "counter"))
     assert await counter.get(consistency="sequential") == 7
+
+
+def is_damaged(files):
+    return verify_directory(Options(), "verifying", files).is_damaged
+
+
+async def test_the_log_that_an_abandoned_join_discards_is_not_lost(machines, monkeypatch, caplog):
+    first = await leader_with_data(machines)
+    await stall(machines, first, monkeypatch, "the log")
+    await abandon(first)
+    await stall(machines, first, monkeypatch, "nothing")
+    assert not is_damaged(machines.disks[2])
+    with closing(LogStore.open(machines.disks[2], StorageConfig(), None)) as store:
+        assert store.last_index == 0
+        entries = first.server.disk.store.read(1, 1)
+        store.write([Write(1, HardState(entries[0].term), batches=entries)])
+        assert 0 < store.last_index < store.applied.last_index
+    assert not is_damaged(machines.disks[2])
+    await machines.start(2, "m1:2")
+    assert "is damaged" not in caplog.text
+
+
+async def test_a_member_with_a_shortened_log_is_told_to_catch_up(machines, caplog):
+    first = await machines.start(1)
+    second = await machines.start(2, "m1:2")
+    await until(lambda: has_settled(second, [1, 2]))
+    counter = Counter((await machines.client(1)).resource("hits", "counter"))
+    for _ in range(20):
+        await counter.add()
+    index = first.server.replica.multiplexer.index
+    await until(lambda: second.server.replica.multiplexer.index >= index)
+    await machines.stop(1, 2)
+    zero_end_of_log(machines.disks[2], 1000)
+    assert is_damaged(machines.disks[2])
+    await machines.start(1)
+    second = await machines.start(2)
+    (error,) = [one for one in caplog.messages if "is damaged" in one]
+    assert "catch up" in error
+    assert "restore" not in error
+    await until(lambda: not is_damaged(machines.disks[2]))
 
 
 async def test_server_with_entries_but_no_member_list_retries_too(machines, monkeypatch):

@@ -23,6 +23,7 @@ from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.applied_log import AppliedLog
+from folkmoot.core.server.lost_entries import find_lost_entries
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.compaction_states import Phase
@@ -271,6 +272,8 @@ class Member:
             trace.count("restarts from a snapshot")
             self._count_restored()
         self.checks.booted(self, list(store.batches(store.start.index + 1)))
+        if lost := find_lost_entries(store):
+            raise Violation(f"AppliedStays: {lost.describe(f'server {self.name}')}")
         self._applied_log = AppliedLog(self.replica, store)
         if self.world.options.replays_first:
             with self._crashing_on_errors():

@@ -11,7 +11,7 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.disk.files import Files
 from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.log.segment import SUBDIR
+from folkmoot.core.storage.log.segment import HEADER_BYTES, SUBDIR
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
 
@@ -58,6 +58,15 @@ class Watched(MemoryFiles):
 def lose_power(files: MemoryFiles) -> None:
     """Lose all that was not synced."""
     files.crash(Random(0), survive=0.0)
+
+
+def zero_end_of_log(files: Files, size_bytes: int) -> None:
+    """Overwrite the last records of a closed log, as a bad block would."""
+    name = f"{SUBDIR}/{files.list(SUBDIR)[-1]}"
+    end = len(files.read(name).rstrip(b"\0"))
+    start = max(end - size_bytes, HEADER_BYTES)
+    files.write(name, start, bytes(end - start))
+    files.release(name)
 
 
 class Log:

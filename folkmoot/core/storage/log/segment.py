@@ -74,9 +74,10 @@ def segment_name(segment_id: int) -> str:
 
 
 def first_index_of(files: Files, name: str) -> int:
-    """Return the unverified first index in a segment's header, or 0 if the file is too short."""
-    head = files.read(name, 0, _HEADER.size)
-    return int(_HEADER.unpack(head)[4]) if len(head) == _HEADER.size else 0
+    """Return the first index in a segment's header, or 0 if the header is damaged."""
+    head = files.read(name, 0, HEADER_BYTES)
+    body, check = head[: HEADER_BYTES - _CHECK.size], head[HEADER_BYTES - _CHECK.size :]
+    return int(_HEADER.unpack_from(body)[4]) if check == _CHECK.pack(zlib.crc32(body)) else 0
 
 
 def corrupt(where: str, offset: int, why: str) -> StorageCorrupt:

@@ -316,7 +316,7 @@ def test_bug_f9_only_what_a_successful_sync_covered_is_acknowledged(nth: int) ->
     files.fail("sync", nth)
     with contextlib.suppress(StorageError):
         for index in range(1, 9):
-            log.commit([batch(index)])
+            log.store.commit([Write(log.number + index, batches=[batch(index)])])  # as servers do
             acknowledged = index
     assert acknowledged == nth - 1 == log.store.durable_index
     files.crash(random.Random(nth), survive=0.0)
