@@ -369,7 +369,9 @@ class CliGroup(click.Group):
             args = ctx.args = [*args[1:], "--help"]  # older click versions reparse ctx.args
         is_known = not args or args[0] in commands or args[0].startswith("-")
         if not is_known and not ctx.resilient_parsing:
-            near = command_meant(args[0], commands)
+            # A map's commands have no group, so `map set` is `set`.
+            word = args[1] if args[0] == "map" and len(args) > 1 else args[0]
+            near = command_meant(word, commands)
             meant = f" Did you mean {near!r}?" if near else ""
             ctx.fail(f"There is no command {args[0]!r}.{meant}")
         return super().resolve_command(ctx, args)
