@@ -12,6 +12,8 @@ from folkmoot.core.client.client import Client
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.system import disk
 
+pytestmark = pytest.mark.real_time
+
 CONFIG = folkmoot.ClientConfig(session_timeout_s=60)
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems use other calls")
 each_failure = pytest.mark.parametrize(
