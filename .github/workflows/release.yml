@@ -11,7 +11,7 @@ permissions:
 jobs:
   packages:
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 60 # 15 installations
     steps:
       - uses: actions/checkout@v5
         with:
@@ -19,7 +19,14 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          # Every version in pyproject.toml. The last one becomes `python`.
+          python-version: |
+            3.15
+            3.14
+            3.13
+            3.12
+            3.11
+          allow-prereleases: true
       - name: Build the wheel and the sdist, and install each
         run: make dist-check PYTHON=python
       - name: Check that the tag names this version

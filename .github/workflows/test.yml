@@ -37,7 +37,7 @@ jobs:
           allow-prereleases: true
           cache: pip
       - if: runner.os == 'Linux'
-        run: make demo test PYTHON=python
+        run: make demo test PYTHON=python ARGS=--with-heavy
       - if: runner.os != 'Linux'
         shell: bash
         run: |
@@ -61,12 +61,18 @@ jobs:
           python-version: "3.11"
       - run: make ${{ matrix.target }} PYTHON=python
 
-  clients:
+  long:
+    name: Long suite, quarter ${{ matrix.shard }}
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
     steps:
       - uses: actions/checkout@v5
         with:
+          fetch-depth: 0 # the upgrade tests run earlier releases
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
@@ -79,5 +85,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: sudo apt-get update && sudo apt-get install --yes nginx
-      - run: make test-long PYTHON=python ARGS="tests/e2e/clients tests/e2e/gateway/test_nginx.py"
+      # The runner has Chrome, Helm and PostgreSQL. Tests that need root or MariaDB are skipped.
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends nginx prometheus strace
+      - run: make test-long PYTHON=python SHARD=${{ matrix.shard }}
