@@ -2,6 +2,8 @@
 
 Each runs in a fresh clone of the last commit. The interpreter is `python3.X` on PATH, one that the
 variable PYTHONS names, or conda-forge's if micromamba is installed.
+
+The tests include their heavy cases, and run under the conditions of `tools/awkward.py`.
 """
 
 import argparse
@@ -13,6 +15,8 @@ import sys
 import tempfile
 import tomllib
 from pathlib import Path
+
+from tools import awkward
 
 ROOT = Path(__file__).parents[1]
 
@@ -71,12 +75,11 @@ def has_wheels(version: str) -> bool:
 def run_in_clone(version: str, targets: list[str]) -> bool | None:
     """Return whether the make targets pass, or None if there is no interpreter."""
     with tempfile.TemporaryDirectory() as temporary:
-        python, clone = interpreter(version, Path(temporary, "python")), Path(temporary, "clone")
+        python = interpreter(version, Path(temporary, "python"))
         if python is None:
             return None
         subprocess.check_call([python, "--version"])
-        subprocess.check_call(["git", "-c", "advice.detachedHead=0", "clone", "-q", ROOT, clone])
-        return subprocess.call(["make", *targets, f"PYTHON={python}"], cwd=clone) == 0
+        return awkward.make_in_clone(python, [*targets, "ARGS=--with-heavy"])
 
 
 def main() -> int:

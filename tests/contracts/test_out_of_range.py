@@ -45,6 +45,7 @@ CASES = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("program", CASES)
 async def test_an_error_names_the_callers_argument(program):
     code = compile(program, "call", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)

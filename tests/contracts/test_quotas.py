@@ -69,6 +69,7 @@ async def attempts_in(cluster, seconds):
     return cluster.client.core.connector.attempts - before
 
 
+@pytest.mark.heavy
 def test_a_client_at_its_session_quota_retries_slowly(run):
     async def story(site, shop):
         await site.admin("set_quota", "client/shop", {"sessions": 1})
@@ -84,6 +85,7 @@ def test_a_client_at_its_session_quota_retries_slowly(run):
     run(story)
 
 
+@pytest.mark.heavy
 def test_a_denied_client_retries_slowly_until_its_token_changes(run):
     async def story(site, shop):
         await site.admin("revoke_tokens", "client/shop")
@@ -99,6 +101,7 @@ def test_a_denied_client_retries_slowly_until_its_token_changes(run):
     run(story)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_reported", [True, False], ids=["current servers", "older servers"])
 def test_a_running_client_keeps_the_identity_that_servers_report(run, monkeypatch, is_reported):
     if not is_reported:
@@ -156,6 +159,7 @@ async def lagging_subscription(site, shop):
         return [(await anext(messages)).value for _ in range(3)] == [0, 1, 2]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("work", [schedule, election, batches, lagging_watch, lagging_subscription])
 def test_a_rate_quota_slows_long_running_work_and_never_ends_it(run, work):
     async def story(site, shop):
@@ -166,6 +170,7 @@ def test_a_rate_quota_slows_long_running_work_and_never_ends_it(run, work):
     run(story)
 
 
+@pytest.mark.heavy
 def test_an_import_leaves_no_long_debt_to_its_identity(run):
     async def story(site, shop):
         await site.admin("set_quota", "client/shop", {"rate": 20})

@@ -73,6 +73,7 @@ async def run(program, cluster):
         await result
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("program", CALLS)
 async def test_a_first_call_has_the_clusters_limits(program):
     async with unconnected(RAISED) as cluster:
@@ -119,6 +120,7 @@ def test_without_a_server_the_wait_ends_after_two_seconds_or_the_timeout(timeout
     anyio.run(main, backend="trio", backend_options={"clock": MockClock(autojump_threshold=0)})
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("scheme", ["", pytest.param("shared://", marks=pytest.mark.slow)])
 def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_path, caplog):
     old, new, backup = (tmp_path / name for name in ("old", "new", "backup"))

@@ -76,6 +76,7 @@ def test_a_primitive_is_complete(machine: type[Machine]) -> None:
     assert f"({kind}.md)" in index, f"docs/primitives/index.md has no link to {kind}.md"
 
 
+@pytest.mark.heavy
 @each_machine
 async def test_operators_see_what_is_in_it(machine: type[Machine]) -> None:
     """As `folkmoot inspect` does, which knows no more than what the directory says."""

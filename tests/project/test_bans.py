@@ -19,6 +19,7 @@ def banned(*arguments: str, source: str = "") -> list[Any]:
     return [one for one in json.loads(done.stdout) if one["code"] in ("TID251", "S102", "S307")]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "source",
     [

@@ -35,6 +35,7 @@ def test_each_class_that_states_invariants_is_held_to_them() -> None:
     assert HELD_BY.keys() - stating() == set(), "these state no invariants any more"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", HELD_BY)
 def test_the_tests_that_are_named_are_there(name: str) -> None:
     assert (ROOT / HELD_BY[name]).exists()

@@ -208,6 +208,7 @@ def test_importing_the_package_is_light() -> None:
     assert loaded - ours - theirs - sys.stdlib_module_names == set()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("effect", ["import socket", "import logging", "open('file')", "print()"])
 def test_bug_j7_no_module_that_applies_entries_can_reach_the_outside(effect: str) -> None:
     machines = [

@@ -5,8 +5,10 @@ import re
 import subprocess
 import sys
 
+import anyio
 import pytest
 
+import folkmoot
 from tests import ROOT
 from tests.support.selection import QUICK, ROTATING
 from tools.quarter import quarter_of
@@ -24,6 +26,18 @@ def test_regression(): ...
 @pytest.mark.parametrize("letter", "ab")
 @pytest.mark.parametrize("digit", "1234")
 def test_table(letter, digit): ...
+"""
+HEAVY = """
+import pytest
+@pytest.mark.heavy
+@pytest.mark.parametrize("number", range({}))
+def test_table(number): ...
+"""
+SOCKETS = """
+import pytest, socket
+async def test_unmarked(): socket.socket().close()
+@pytest.mark.real_time
+async def test_marked(): socket.socket().close()
 """
 
 
@@ -57,18 +71,62 @@ def test_the_quarter_follows_the_sources_and_ignores_bytecode(tmp_path):
     assert len({after_writing("__pycache__/a.pyc", number) for number in range(30)}) == 1
 
 
-@pytest.mark.slow
-def test_suites_quarters_and_named_paths(tmp_path):
-    def collect(options):
+@pytest.fixture
+def run_pytest(tmp_path):
+    """Return a function that runs pytest in `tmp_path`, and returns its output."""
+
+    def run(options):
         command = [sys.executable, "-P", "-m", "pytest", "-p", "tests.support.selection", "-q"]
-        command += ["--co", "--disable-plugin-autoload", "--disable-warnings", *options.split()]
+        command += ["--disable-plugin-autoload", "--disable-warnings", *options.split()]
         environment = os.environ | {"PYTHONPATH": str(ROOT), "THOROUGH": "0"}
-        output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
-        return set(re.findall(r"test_(\w+)\.py::test_(.*)", output))
+        done = subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True
+        )
+        assert done.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done
+        return done.stdout
 
     (tmp_path / "pytest.ini").touch()
+    (tmp_path / "tests/unit").mkdir(parents=True)
+    return run
+
+
+@pytest.fixture
+def collect(run_pytest):
+    return lambda options: set(
+        re.findall(r"test_(\w+)\.py::test_(.*)", run_pytest(f"--co {options}"))
+    )
+
+
+@pytest.mark.slow
+def test_each_heavy_case_runs_in_one_suite_and_never_rotates(collect, tmp_path):
+    for size in 1, 2, 40:
+        (tmp_path / f"tests/unit/test_{size}.py").write_text(HEAVY.format(size))
+    everything, quick = collect("--suite quick --with-heavy"), collect("--suite quick")
+    assert len(everything) == 43
+    assert sorted(size for size, _ in quick) == ["2", "40", "40", "40"]
+    assert collect("--suite long --shard 1") == everything - quick
+    assert collect("--suite quick tests") == everything
+
+
+async def test_async_tests_and_their_servers_run_in_virtual_time():
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.map("m").set("key", 1, ttl=100)
+        await anyio.sleep(101)  # longer than the timeout of a test
+        assert await cluster.map("m").get("key") is None
+
+
+@pytest.mark.slow
+def test_a_test_that_needs_real_time_is_told_so(run_pytest, tmp_path):
+    (tmp_path / "tests/unit/test_sockets.py").write_text(SOCKETS)
+    output = run_pytest("-p anyio.pytest_plugin -p tests.support.virtual_clock")
+    assert "this test uses a socket: add @pytest.mark.real_time" in output
+    assert "2 failed, 2 passed" in output
+
+
+@pytest.mark.slow
+def test_suites_quarters_and_named_paths(collect, tmp_path):
     for folder in "unit", "e2e", "search":
-        (tmp_path / "tests" / folder).mkdir(parents=True)
+        (tmp_path / "tests" / folder).mkdir(exist_ok=True)
         (tmp_path / f"tests/{folder}/test_{folder}.py").write_text(SAMPLE)
     everything = collect("--suite quick tests")
     assert len(everything) == 30

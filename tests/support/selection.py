@@ -22,6 +22,7 @@ def folder_of(node_id: str) -> str:
 
 
 def is_quick(item: pytest.Item) -> bool:
+    """Return whether a case is in the quick suite when that runs `--with-heavy`."""
     return folder_of(item.nodeid) in QUICK and not item.get_closest_marker("slow")
 
 
@@ -31,6 +32,26 @@ def rotates(item: pytest.Item) -> bool:
     return folder_of(item.nodeid) in ROTATING or bool(item.get_closest_marker("rotating"))
 
 
+def _tables(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]]:
+    tables = defaultdict(list)
+    for item in sorted(items, key=lambda item: item.nodeid):
+        tables[item.nodeid.partition("[")[0]].append(item)
+    return tables
+
+
+def heavy_cases(items: Iterable[pytest.Item]) -> set[pytest.Item]:
+    """Return the cases that the mark `heavy` moves to the long suite.
+
+    A quarter of each table stays, up to three cases. A hash chooses them, because the first few
+    would have most of their parameters in common.
+    """
+    moved = set()
+    for cases in _tables(item for item in items if item.get_closest_marker("heavy")).values():
+        cases.sort(key=lambda case: zlib.crc32(case.name.encode()))
+        moved.update(cases[min((len(cases) + 2) // 4, 3) :])
+    return moved
+
+
 def quarters(items: Iterable[pytest.Item]) -> dict[pytest.Item, int]:
     """Divide the rotating test cases into four shards, of which the long suite normally runs one.
 
@@ -38,10 +59,8 @@ def quarters(items: Iterable[pytest.Item]) -> dict[pytest.Item, int]:
     the shard in which its parameter values are rarest, because every fourth case of a cross product
     would often have the same value.
     """
-    tables, assigned = defaultdict(list), {}
-    for item in sorted(filter(rotates, items), key=lambda item: item.nodeid):
-        tables[item.nodeid.partition("[")[0]].append(item)
-    for name, cases in tables.items():
+    assigned = {}
+    for name, cases in _tables(filter(rotates, items)).items():
         first, free, uses = zlib.crc32(name.encode()), [], Counter()
         for case in cases:
             free = free or [(first + step) % 4 + 1 for step in range(4)]
@@ -55,6 +74,9 @@ def quarters(items: Iterable[pytest.Item]) -> dict[pytest.Item, int]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--suite", choices=["quick", "long"], help="the suite to run unless a path is named"
+    )
+    parser.addoption(
+        "--with-heavy", action="store_true", help="keep all `heavy` cases in the quick suite"
     )
     parser.addoption("--without-slow", action="store_true", help="omit the tests marked `slow`")
     parser.addoption(
@@ -120,7 +142,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if _shares_compilation(config):
         items.sort(key=lambda item: item.path.parts)  # all workers must report the same order
     suite, shard = config.option.suite, config.option.shard
-    omitted = {item for item in items if suite and is_quick(item) != (suite == "quick")}
+    quick = set(filter(is_quick, items))
+    if not config.option.with_heavy:
+        quick -= heavy_cases(quick)
+    omitted = {item for item in items if suite and (item in quick) != (suite == "quick")}
     if config.option.without_slow:
         omitted |= {item for item in items if item.get_closest_marker("slow")}
     for item, quarter in quarters(items).items():

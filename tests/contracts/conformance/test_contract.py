@@ -32,6 +32,7 @@ async def waiting(cluster: Any, kind: str) -> int:
     return int(found.waiting)
 
 
+@pytest.mark.heavy
 @each
 async def test_each_primitive_supports_its_typical_use_by_two_clients(
     kind: str, cluster: Any, join: Join
@@ -43,6 +44,7 @@ async def test_each_primitive_supports_its_typical_use_by_two_clients(
             await use(cluster, other)
 
 
+@pytest.mark.heavy
 @each_that_waits
 async def test_a_wait_that_is_cancelled_leaves_nothing_behind(
     kind: str, cluster: Any, join: Join
@@ -60,6 +62,7 @@ async def test_a_wait_that_is_cancelled_leaves_nothing_behind(
             await checkpoint()
 
 
+@pytest.mark.heavy
 @each_that_waits
 async def test_a_wait_is_there_while_the_connection_is_not(
     kind: str, cluster: Any, join: Join, server: LoneNode
@@ -76,6 +79,7 @@ async def test_a_wait_is_there_while_the_connection_is_not(
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.heavy
 @each_that_waits
 async def test_a_wait_ends_with_its_session(
     kind: str, cluster: Any, join: Join, server: LoneNode

@@ -55,6 +55,7 @@ async def test_invalid_map_calls_raise_and_change_nothing(cluster: Any) -> None:
     assert await plain.get("k") == 1
 
 
+@pytest.mark.heavy
 async def test_a_maps_watch_misses_nothing(cluster: Any, join: Join) -> None:
     async with join() as other, cluster.map("m").watch(prefix="a", initial=True) as changes:
         assert (await anext(changes)).snapshot == {}

@@ -22,6 +22,7 @@ async def until_waiting(lock: Any) -> None:
         await checkpoint()
 
 
+@pytest.mark.heavy
 async def test_a_lock_excludes_and_its_tokens_rise(join: Join) -> None:
     inside, tokens = 0, []
 
@@ -43,6 +44,7 @@ async def test_a_lock_excludes_and_its_tokens_rise(join: Join) -> None:
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.heavy
 async def test_several_locks_in_whatever_order(cluster: Any, join: Join) -> None:
     """Nobody waits for ever, and no two are inside with the same lock."""
     inside: set[str] = set()
@@ -63,6 +65,7 @@ async def test_several_locks_in_whatever_order(cluster: Any, join: Join) -> None
     assert await cluster.counter("n").get() == 25
 
 
+@pytest.mark.heavy
 async def test_several_locks_are_all_held_or_none(cluster: Any, join: Join) -> None:
     async with cluster.locks("a", "b", timeout=0, label="both") as held:
         assert held["b"].token == held["a"].token + 1, "nothing came between them"
@@ -224,6 +227,7 @@ async def test_an_error_of_the_body_releases_and_comes_out(cluster: Any) -> None
     assert (await cluster.lock("l").describe()).holder is None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", ["lock", "election"])
 async def test_a_body_whose_grant_is_lost_is_ended(
     cluster: Any, join: Join, server: LoneNode, name: str

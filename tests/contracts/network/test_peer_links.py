@@ -127,6 +127,7 @@ def test_an_unanswered_greeting_times_out(monkeypatch):
     simulated(main)
 
 
+@pytest.mark.heavy
 def test_a_new_address_is_tried_while_the_old_one_hangs():
     async def main(simulation):
         a, b = followers(simulation)

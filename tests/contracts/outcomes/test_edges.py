@@ -15,6 +15,7 @@ from tests.contracts.outcomes.world import run, told
 LATE = "timeout", 8
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("name", "fault", "side", "number", "caller", "said"),
     [
@@ -58,6 +59,7 @@ LEASED_CALLS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("call", LEASED_CALLS.values(), ids=LEASED_CALLS)
 def test_an_ordinary_timeout_was_not_applied(call):
     async def test(w):
@@ -82,6 +84,7 @@ def test_an_unconfirmed_withdrawal_names_the_callers_timeout_and_the_remedy():
     run(test)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("refusal", [folkmoot.PermissionDenied, folkmoot.LimitExceeded])
 @pytest.mark.parametrize("name", ["acquire", "join", "renew", "release", "leave"])
 def test_a_refused_resend_leaves_the_outcome_unknown(name, refusal, monkeypatch):
@@ -156,6 +159,7 @@ POLLED = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("next_user", [None, "mine", "other"])
 @pytest.mark.parametrize("acquire", POLLED.values(), ids=POLLED)
 @pytest.mark.parametrize("ends_with_poll", [True, False])
@@ -184,6 +188,7 @@ def test_a_pollers_lost_release_frees_the_grant_unless_it_has_another_user(
     run(test)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("has_user", [False, True])
 @pytest.mark.parametrize("ending", ["timeout", "cancellation"])
 @pytest.mark.parametrize("acquire", POLLED.values(), ids=POLLED)
@@ -244,6 +249,7 @@ def test_keep_restores_the_permits_only_if_it_had_no_effect():
     run(test)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("timeout", [1, None])
 @pytest.mark.parametrize(("request_key", "held"), [(None, 1), ("k", 3)])
 def test_a_lost_keep_is_resent_unless_the_grant_can_have_another_user(request_key, held, timeout):

@@ -76,6 +76,7 @@ def namespace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[
         yield vars(main)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("program", pages(), ids=lambda program: f"{program.path}:{program.line}")
 def test_snippet(

@@ -102,6 +102,7 @@ async def test_bulk_operations_are_bounded_by_the_frame(tmp_path):
         assert await cluster.map("m").get_many(MANY) == MANY
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 @pytest.mark.parametrize("exists", [False, True])
 async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists, tmp_path):

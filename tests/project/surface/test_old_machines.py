@@ -54,6 +54,7 @@ def add(url, machine, command="add", *, delete=False):
     return run(main) if url == "memory://" else asyncio.run(main())
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", LATER_NAMES)
 def test_command_may_have_a_later_name(name, caplog):
     machine = type("Child", (type("Old", (Tally,), {name: Tally.add}),), {})

@@ -137,6 +137,7 @@ async def test_paging_and_prefix_search(console, cluster):
     assert [int(row["preview"]) for row in await console.rows(name="list")] == [*range(60)]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("codec", "value"),
     [

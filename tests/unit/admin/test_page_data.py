@@ -114,6 +114,7 @@ async def test_only_revoking_a_job_finishes_an_upgrade(tmp_path, monkeypatch):
         assert level(node.server.replica) == 6
 
 
+@pytest.mark.heavy
 async def test_much_comes_in_pages(node: folkmoot.Node, client: Client) -> None:
     locks = [client.resource(f"{number:03}", "lock") for number in range(210)]
     for lock in locks:

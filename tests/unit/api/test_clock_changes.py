@@ -64,6 +64,7 @@ def check(zone, change):
             assert found == due[index - 1 : index + 1], (zone, expression, moment)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("name", "year"),
     [

@@ -266,6 +266,7 @@ def test_under_asyncio_itself_a_client_follows_the_leader() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.heavy
 async def test_a_cluster_that_is_cancelled_while_it_starts_ends() -> None:
     """It hung for ever, as the server that was starting was shielded."""
 
@@ -416,6 +417,7 @@ async def test_opening_a_resource_without_settings_gives_no_warning() -> None:
         assert (await cluster.semaphore("s").describe()).holders
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
 async def test_unrelated_files_in_the_data_directory_are_kept(tmp_path: Path, name: str) -> None:

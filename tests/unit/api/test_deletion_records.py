@@ -48,6 +48,7 @@ def node(tmp_path, monkeypatch):
     return folkmoot.Node(config)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("kind", "operation", "delete"),
     [

@@ -16,6 +16,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "write",
     [

@@ -93,6 +93,7 @@ def compiled(use, *, blocking):
     return names["use"]
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 @pytest.mark.parametrize("use", USES)
 async def test_async(use):
@@ -106,6 +107,7 @@ async def test_async(use):
         await until(is_left, 5)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("use", USES)
 def test_blocking(use):
     with folkmoot.sync.open(URL) as cluster, folkmoot.sync.open(URL) as other:

@@ -90,6 +90,7 @@ def run_until(worker, how, main):
     assert time.monotonic() - started < shelter.CLEANUP_TIMEOUT_S
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("how", [sys.exit, cancel_all])
 @pytest.mark.parametrize("grant", GRANTS)
 @pytest.mark.parametrize("holder", ["main task", "other task", "never closed"])

@@ -33,6 +33,7 @@ def test_the_lock_of_a_call_in_a_thread(cluster, name, key, expected):
     assert bill(order=ORDER)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("name", "key", "expected"), CASES)
 async def test_the_lock_of_a_call_in_a_task(name, key, expected):
     async with folkmoot.open("memory://") as cluster:

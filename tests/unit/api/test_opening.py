@@ -103,6 +103,7 @@ def test_an_http_url_is_pointed_to_the_client_port(url, host):
     assert advice in repr(folkmoot.open(advice))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("stored", "count", "warning"),
     [

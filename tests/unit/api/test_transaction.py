@@ -177,6 +177,7 @@ async def test_a_machine_that_fails_in_the_middle_is_raised() -> None:
                 t.do(cluster.counter("c").add)
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 @pytest.mark.parametrize("has_level", [True, False])
 async def test_a_fault_after_a_codec_was_just_recorded(has_level, tmp_path, monkeypatch) -> None:
@@ -258,6 +259,7 @@ async def test_an_answer_that_cannot_be_read_is_of_no_concern_to_the_others() ->
             _ = old.value
 
 
+@pytest.mark.heavy
 def test_a_grant_that_was_given_back_and_nobody_has_heard_of_it() -> None:
     """It counts as released, and is: nobody else would get it else."""
 

@@ -97,6 +97,7 @@ async def test_absent_or_different_value_is_rejected(cluster, stored):
     assert await cluster.counter("count").get() == 0
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time  # some time must pass during the first attempt
 @pytest.mark.parametrize("event", ["changed", "denied", "timeout"])
 async def test_failure_between_attempts_applies_nothing(cluster, monkeypatch, event):

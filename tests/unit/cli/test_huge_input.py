@@ -9,6 +9,7 @@ from folkmoot.core import config
 from tests.support.cli.runner import cli
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "line",
     [

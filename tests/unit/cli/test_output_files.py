@@ -10,6 +10,7 @@ import pytest
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs named pipes")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("options", ["", "--force", "--force --data ."])
 @pytest.mark.parametrize("name", ["-", "pipe", "link-to-pipe", "stdout"])
 def test_a_backup_is_saved_only_to_a_regular_file(shell, name, options):

@@ -13,6 +13,7 @@ from folkmoot.primitives.locking.semaphore import Semaphore
 from tests.support.polling import until
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "line",
     [

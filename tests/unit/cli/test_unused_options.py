@@ -33,6 +33,7 @@ def lease(application, monkeypatch):
     lease.revoke()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("rule", "case"), list(zip(RULES, CASES, strict=True)))
 def test_an_unused_option_is_named(shell, application, lease, rule, case):
     line, option, code = case

@@ -164,6 +164,7 @@ def test_missing_extra_names_the_install_command(line, monkeypatch, capsys):
     assert "pip install '.[gateway]'` in a Folkmoot checkout" in capsys.readouterr().err
 
 
+@pytest.mark.heavy
 def test_library_and_commands_do_not_import_fastapi():
     program = "import sys, folkmoot.sync, folkmoot.cli.local.up; print('fastapi' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"

@@ -25,6 +25,7 @@ async def until_left(api):
     await until(is_left, 5)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "path", ["maps/r", "counters/r", "elections/r", "topics/r", "registries/r/services/web"]
 )
@@ -34,6 +35,7 @@ async def test_closed_stream(api, path):
     await until_left(api)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("line", "status"),
     [

@@ -209,6 +209,7 @@ async def test_registration(api):
     assert await api.ok(f"GET {path}?unhealthy=true") == {"instances": []}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("ending", ["return", "raise", "cancel"])
 async def test_every_shutdown_ends_waits_but_no_grant(ending, node, caplog):
     caplog.set_level(logging.DEBUG, "uvicorn")

@@ -29,6 +29,7 @@ async def exchange(api, text, *, half_close=False):
         writer.close()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("path", ["values/v", "maps/m/keys/k"])
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 async def test_if_match_takes_lists_and_weak_tags(api, method, path):
@@ -101,6 +102,7 @@ async def test_plain_numbers_in_responses(api):
     assert problem(await api.get("counters/c?numbers=raw"))[0] == 400
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("path", "write"),
     [
@@ -203,6 +205,7 @@ async def test_openapi_document_suits_generators(api):
             assert schemas[content["schema"]["$ref"].rpartition("/")[2]]["oneOf"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("path", "title", "writes"),
     [

@@ -46,6 +46,7 @@ async def revision(api):
     return (await api.ok("PUT values/revision", 0))["revision"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_explicit", [False, True])
 @pytest.mark.parametrize("path", ACQUISITIONS)
 async def test_any_gateway_renews_and_releases(pair, path, is_explicit):
@@ -60,6 +61,7 @@ async def test_any_gateway_renews_and_releases(pair, path, is_explicit):
     await obtain(second, path, options)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("path", ACQUISITIONS[:4])
 async def test_stale_id_does_not_touch_a_later_grant_of_the_same_lease(api, path):
     options = f"lease={await new_lease(api)}"
@@ -77,6 +79,7 @@ async def test_stale_id_does_not_touch_a_later_grant_of_the_same_lease(api, path
     await api.ok(f"POST grants/{new['id']}/renew")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("path", ACQUISITIONS)
 async def test_grant_of_a_deleted_resource_is_lost(api, path):
     grant = await obtain(api, path)
@@ -169,6 +172,7 @@ async def test_one_renewal_covers_grants_and_keys(pair):
         assert problem(await first.do(line, body)) == LEASE_LOST
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("path", ACQUISITIONS)
 async def test_repeated_acquisition_returns_the_same_grant(pair, path):
     options = f"lease={await new_lease(pair[0])}"
@@ -194,6 +198,7 @@ async def test_poller_keeps_its_place(pair):
     assert (await later)["token"] > grant["token"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("line", "hint"),
     [

@@ -5,6 +5,7 @@ import pytest
 pytestmark = pytest.mark.real_time
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("line", "body", "status", "expected"),
     [

@@ -136,6 +136,7 @@ async def test_subscriber_behind_the_feed_misses_nothing(api, monkeypatch):
         assert [(await read())[1]["value"] for _ in range(20)] == list(range(20))
 
 
+@pytest.mark.heavy
 async def test_connected_reader_gets_a_burst_that_exceeds_the_history(api):
     count = 40  # of 400 kB: more than the history and the socket's buffers hold
     async with api.raw("GET /v1/values/v/events HTTP/1.1\nHost: localhost\n\n") as reader:
@@ -178,6 +179,7 @@ async def test_caller_can_ask_for_more_heartbeats():
         assert b"preference-applied: heartbeat=1\r" in await reader.readuntil(b": heartbeat\n\n")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["values", "topics"])
 async def test_stalled_reader_is_bounded_and_costs_no_grant(kind, monkeypatch):
     monkeypatch.setattr(feeds, "BURST_BYTES", 1 << 20)

@@ -47,6 +47,7 @@ async def pass_a_lock_on(one, other):
     return lease.id
 
 
+@pytest.mark.heavy
 def test_a_lock_that_is_passed_on_passes_and_the_secret_is_not_recorded(path):
     secret = record(pass_a_lock_on).rpartition("-")[2]
     assert secret not in path.read_text()

@@ -28,6 +28,7 @@ IGNORED = {
 """Commands that need no case: they change nothing that the model keeps."""
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.partition("\n")[0])
 def test_one_wrong_answer_is_enough(story: str, tmp_path: Path) -> None:
     path = tmp_path / "history"
@@ -57,6 +58,7 @@ def test_a_model_lists_the_commands_of_its_machine(kind):
     assert COMMANDS[kind] == MACHINES[kind].commands.keys(), "see docs/internals/adding.md"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", MACHINES)
 @pytest.mark.parametrize("outcome", ["5", "?"])
 def test_an_unknown_command_is_an_error(kind, outcome, tmp_path):

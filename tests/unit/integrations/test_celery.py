@@ -13,6 +13,7 @@ from celery.schedules import schedule
 from folkmoot.integrations.celery import Scheduler
 
 
+@pytest.mark.heavy
 def test_an_interval_is_counted_across_restarts(tmp_path: Path) -> None:
     """Reproduces a weekly task that was never sent, as beat was deployed more often."""
     sent = []

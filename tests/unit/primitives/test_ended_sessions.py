@@ -65,6 +65,7 @@ def test_tokens_rise_although_the_resource_was_made_anew(log: Log, kind: str) ->
     assert token > max(tokens)
 
 
+@pytest.mark.heavy
 def test_a_choice_is_remembered_until_it_is_over(log: Log) -> None:
     """Also by a server that was restored behind it, and not for ever."""
     client, lock, other = log.client(), ["a", "lock", 1, {}], ["b", "lock", 1, {}]

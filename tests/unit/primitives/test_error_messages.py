@@ -307,6 +307,7 @@ def is_pinned(kind, message):
     return False
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("kind", "replicated", "start"), REWORDED)
 def test_a_replicated_message_is_reworded_once(kind, replicated, start):
     assert is_pinned(kind, replicated)

@@ -17,6 +17,7 @@ ALL = [
 ]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("machine", "path"), ALL)
 def test_script(machine: type[Machine], path: Path, rewrite: bool) -> None:
     check_script(machine, path, rewrite)

@@ -50,6 +50,7 @@ async def test_the_job_runs_for_that_occurrence(monkeypatch: pytest.MonkeyPatch)
             await cluster.schedule("report", every=10).run(job, ends_on_error=True)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("order", ["oldest first", "newest first", "any"])
 def test_a_rate_limiter_takes_back_more_places_than_it_remembers(order: str) -> None:
     """Reproduces a limiter that let nobody pass for 18 hours, though nobody waited."""

@@ -42,6 +42,7 @@ FORMS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", FORMS)
 def test_another_request_waits_without_a_false_error(cluster, request_on_pool, form, caplog):
     first = dependency(FORMS[form](cluster, 20))

@@ -95,6 +95,7 @@ def test_only_equal_descriptions_share_a_session(cluster):
     assert session_of(pickled(folkmoot.sync.open(URL, name="other"))) != session_of(first)
 
 
+@pytest.mark.heavy
 def test_a_dropped_copy_releases_its_grants_and_leaves_the_session(cluster):
     lock = pickled(cluster.lock("l"))
     lock.acquire()

@@ -52,6 +52,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", ENDINGS)
 def test_a_finalizer_in_the_loop_frees_a_lock(cluster, form):
     def is_free():
@@ -90,6 +91,7 @@ def test_any_other_call_names_the_finalizer(cluster):
     assert "Job.__del__ runs in the event loop" in str(error)
 
 
+@pytest.mark.heavy
 def test_a_collected_cluster_names_the_grants_that_it_releases(caplog):
     cluster = folkmoot.sync.open("memory://")
     cluster.lock("held").acquire()
@@ -115,6 +117,7 @@ REPEATED = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("call", REPEATED)
 def test_repeated_calls_of_a_lease_keep_only_the_claims_that_are_observed(cluster, call):
     lock, lease, called = cluster.lock("x"), cluster.lease(60), threading.Semaphore(0)

@@ -111,6 +111,7 @@ def test_a_read_waits_for_an_interrupted_one_that_cannot_end_at_once(
     assert read == ["a", "b"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("job_ends", ["in a call", "by check", "when told"])
 def test_a_worker_under_a_lock_ends_with_it(cluster: Cluster, job_ends: str) -> None:
     """Reproduces `run` that took the loss for a failed job, and went on without the lock."""
@@ -140,6 +141,7 @@ def test_a_worker_under_a_lock_ends_with_it(cluster: Cluster, job_ends: str) -> 
         assert task.attempt == 1
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("inner", ["schedule", "election", "modify"])
 def test_a_function_that_goes_on_after_the_loss_around_it_counts_for_nothing(
     cluster: Cluster, inner: str
@@ -337,6 +339,7 @@ def test_a_handover_ends_or_never_begins_wherever_a_signal_strikes(tmp_path):
     assert moment > 20
 
 
+@pytest.mark.heavy
 def test_a_lock_can_be_requested_again_right_after_ctrl_c(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -359,6 +362,7 @@ def test_a_lock_can_be_requested_again_right_after_ctrl_c(
         assert grant.held
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", ["lock", "mutex"])
 def test_a_lock_is_free_right_after_an_interrupted_acquisition(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, name: str
@@ -382,6 +386,7 @@ def test_a_lock_is_free_right_after_an_interrupted_acquisition(
     assert not caplog.records
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("turns", range(4))
 def test_a_lock_is_free_right_after_two_interrupted_acquisitions(
     cluster: Cluster, turns: int

@@ -35,6 +35,7 @@ ACQUIRE = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_repeated", [False, True])
 @pytest.mark.parametrize(
     ("how", "where"),

@@ -39,6 +39,7 @@ PROBES = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("probe", PROBES)
 @pytest.mark.parametrize("stage", ["overdue", "doomed", "replaced"])
 @pytest.mark.parametrize("kind", KINDS)

@@ -106,6 +106,7 @@ def take(queue, function):
         function(task)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", [take, folkmoot.sync.Queue.run])
 @pytest.mark.parametrize("notices", ["nothing", "lost", "held", "an outer lock"])
 def test_a_job_is_acknowledged_during_a_close_unless_it_noticed(url, jobs, form, notices):

@@ -97,6 +97,7 @@ def test_callback_ends_with_its_resource_or_cluster(cluster):
     assert (closed.is_closed, closed.error) == (True, None)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("closed", "action", "is_logged"),
     [

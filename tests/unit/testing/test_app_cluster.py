@@ -52,6 +52,7 @@ def client(manual):
         yield client
 
 
+@pytest.mark.heavy
 @twice
 def test_fastapi(manual, client, folkmoot_app_cluster, repetition):
     manual["FastAPI"].test_charges_once(client, folkmoot_app_cluster)

@@ -46,6 +46,7 @@ async def hold() -> None:
         await asyncio.sleep(1000)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("where", ["callback", "server", "start", "end"])
 def test_all_ends_in_order(
     error: type[BaseException], where: str, monkeypatch: pytest.MonkeyPatch

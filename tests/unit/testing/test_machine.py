@@ -164,6 +164,7 @@ class Careless(Shelf):
         return None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["deadline", "key", "kind", "deep", "large"])
 async def test_the_harness_fails_on_mistakes_that_would_break_a_resource(what: str) -> None:
     with pytest.raises((TypeError, folkmoot.UsageError, BadAnswer)):
@@ -351,6 +352,7 @@ class ReshapedTooEarly(Doubling):
         return [super().snapshot()]
 
 
+@pytest.mark.heavy
 def test_a_new_version_does_what_the_old_one_did_until_it_is_in_force() -> None:
     check_machine(Doubling, operations, previous=Shelf)
     for kind in DoublingTooEarly, CountingTooEarly, ReshapedTooEarly:

@@ -192,6 +192,7 @@ def test_every_member_has_valid_and_invalid_calls():
     }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("member", CALLS)
 def test_the_harness_agrees_with_a_server(member):
     valid, invalid = CALLS[member]

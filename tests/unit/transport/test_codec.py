@@ -199,12 +199,14 @@ MALFORMED = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", MALFORMED)
 def test_malformed_bytes_are_refused(name: str) -> None:
     with pytest.raises(RemoteProtocolError):
         unpack(MALFORMED[name])
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", MALFORMED)
 def test_malformed_bytes_are_refused_inside_of_a_long_frame(name: str) -> None:
     # Short data takes another road through the codec.
@@ -212,6 +214,7 @@ def test_malformed_bytes_are_refused_inside_of_a_long_frame(name: str) -> None:
         unpack(b"\x92\xc5\x02\x00" + bytes(512) + MALFORMED[name])
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", MALFORMED)
 def test_malformed_bytes_are_refused_behind_a_dict(name: str) -> None:
     with pytest.raises(RemoteProtocolError):
@@ -247,6 +250,7 @@ def test_the_pythons_that_never_free_keys_are_recognised() -> None:
         assert codec._keys_leak() == ((3, 12) <= sys.version_info < (3, 12, 7))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", MALFORMED)
 def test_without_msgpacks_parser_in_c_the_same_is_refused(
     name: str, monkeypatch: pytest.MonkeyPatch

@@ -136,6 +136,7 @@ async def test_large_frames_pass(world: World) -> None:
     assert pair.far_notes.bodies == [body] * 3
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("immediate", [False, True])
 async def test_an_owner_that_stops_at_a_full_link_is_told_when_there_is_room_again(
     world: World, immediate: bool
@@ -181,6 +182,7 @@ async def test_the_limit_can_be_raised_by_the_hello_for_what_is_right_behind_it(
 # Pausing
 
 
+@pytest.mark.heavy
 async def test_while_reading_is_paused_nothing_comes_and_then_all_of_it(world: World) -> None:
     async with world.pair() as pair:
         pair.far_notes.on_batch = lambda link, frames: link.pause_reading()
@@ -322,6 +324,7 @@ async def test_being_cancelled_still_tells_receivers(world: World) -> None:
 # Refusals and bugs
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("data", "reason"),
     [

@@ -336,6 +336,7 @@ async def test_accepting_survives_a_lack_of_file_descriptors(
             peer.close()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("turns", range(6))
 @pytest.mark.parametrize("security", ["", "tls-"], ids=["plain", "tls"])
 async def test_a_connection_that_arrives_during_a_close_is_closed(world, security, turns):
@@ -358,6 +359,7 @@ async def test_a_connection_that_is_reset_before_it_is_accepted_is_harmless(worl
             await notes.until(lambda notes: notes.bodies == [b"hello"])
 
 
+@pytest.mark.heavy
 async def test_idle_and_half_open_sockets_do_not_hinder_a_good_client(world: World) -> None:
     peers: list[socket.socket] = []
     try:

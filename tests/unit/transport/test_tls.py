@@ -23,6 +23,7 @@ def pair(folder: Path) -> tuple[Tls, Tls, bytes]:
     return client, server, client.shake(server.shake(client.shake(b"")))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("size", [1, 4, 5, 23, 16_406, 200_000])
 def test_records_come_in_any_pieces(tmp_path: Path, size: int) -> None:
     client, server, end = pair(tmp_path)

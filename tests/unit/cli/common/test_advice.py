@@ -1,5 +1,7 @@
 """Common mistakes get advice that fits their cause."""
 
+import pytest
+
 from folkmoot.cli.common.exits import Absent, ExitCode, failure_of
 from folkmoot.core.errors import ConnectionLost
 from tests.support.cli.in_process import plant
@@ -36,6 +38,7 @@ def test_the_command_that_undoes_a_deletion_keeps_the_url(shell, server_url):
     assert f"export --prefix old/ --url {server_url} --before " in shell.stderr
 
 
+@pytest.mark.heavy
 def test_recover_prints_a_start_command_with_tls_and_keyring(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     plant("data")

@@ -15,6 +15,7 @@ def instance(kind: type[errors.FolkmootError]) -> errors.FolkmootError:
     return kind("said")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", errors.BY_CODE.values(), ids=lambda kind: kind.__name__)
 def test_every_error_of_the_tree_has_an_exit_code(kind: type[errors.FolkmootError]) -> None:
     failure = failure_of(instance(kind))

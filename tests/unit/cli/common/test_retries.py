@@ -17,6 +17,7 @@ COMMANDS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", COMMANDS)
 @pytest.mark.parametrize(
     ("failures", "wait", "retried_by"),

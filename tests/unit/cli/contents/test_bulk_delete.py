@@ -60,6 +60,7 @@ def test_dry_run_predicts_the_deletion(server_url, application):
         assert cli(DELETE, url=server_url).rows == [["old/lock", "lock", "kept", "session"]]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [

@@ -16,6 +16,7 @@ def configure(tmp_path, monkeypatch, capfd):
     return lambda line: (run(["configure", *line.split()]), *capfd.readouterr())
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("given", "printed"),
     [

@@ -15,6 +15,7 @@ def test_every_adapter_is_offered():
     assert tuple(ADAPTERS) == KINDS
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["map", "sorted_map", "counter_map", "tree"])
 def test_keyed_types(shell, application, kind):
     shell(f"set m /a 1 --kind {kind} --type int")

@@ -64,6 +64,7 @@ def load(shell):
     return run
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("name", "text", "options", "expected"),
     [
@@ -106,6 +107,7 @@ def test_values(load, application, name, text, options, expected):
         application.map("m").clear()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("name", "text", "options", "message"),
     [
@@ -188,6 +190,7 @@ def test_yaml_aliases_cannot_expand_without_limit(load, monkeypatch):
     assert "too often" in load("a.yaml", "k0: &k0 x\n" + levels, code=2)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("text", "notice"),
     [
@@ -263,6 +266,7 @@ def test_lists_for_a_multimap_need_the_format(load, application):
     assert found == [["admin", "editor"], [[1]], ["viewer"]]
 
 
+@pytest.mark.heavy
 def test_ordinary_edits_of_settings_pass_the_type_check(load):
     load("-", "debug = true\nrate = 0.5\n[db]\nhost = 'a'\nport = 1")
     for text in ("debug = 'false'", "debug = 0", "rate = 'half'", "db = 1", "new = 'off'"):

@@ -21,6 +21,7 @@ PAIRS = [{"key": key, "value": 1} for key in ("/a", "/a/b", "/c")]
 JSON = {"codec": "json"}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("kind", "entries", "heading"),
     [
@@ -40,6 +41,7 @@ def test_an_absent_resource_is_restored_once(shell, kind, entries, heading):
     assert shell("export r").splitlines()[:-1] == text.splitlines()[:-1]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["list", "value", "counter", "id_generator"])
 def test_a_later_write_stays_and_is_reported(shell, kind):
     shell("import -", stdin=export_of(kind, [{"value": 2}]))

@@ -17,6 +17,7 @@ def hung(server_url):
         yield queue.obtain()
 
 
+@pytest.mark.heavy
 def test_every_view_mentions_the_job(shell, hung, monkeypatch):
     job, value, worker, age, *rest = shell("queue running q").split("\t")
     assert [job, value, worker, *rest] == [str(hung.id), "pack", "worker-1", "1", "ann", "1"]
@@ -37,6 +38,7 @@ def test_every_view_mentions_the_job(shell, hung, monkeypatch):
     assert "oldest_running_age" in shell("queue status q")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("flag", "following"),
     [("--fail", ("pack", 2)), ("--requeue", ("pack", 1)), ("--bury", ("ship", 1))],
@@ -78,6 +80,7 @@ def test_a_narrow_terminal_shows_why_a_job_failed(
     assert "DoesNotExist" in shell(f"queue {listing} mails")
 
 
+@pytest.mark.heavy
 def test_doctor_reports_failing_jobs(shell, application, monkeypatch):
     queue = application.queue("failing")
     for number in range(5):

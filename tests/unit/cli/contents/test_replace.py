@@ -13,6 +13,7 @@ def replace(shell, values, options=""):
     return row["removed"], row.get("atomic")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("count", [0, 2, 500])
 def test_replace_is_atomic_and_keeps_owned_keys(shell, application, count):
     flags = application.map("m", codec="json")
@@ -60,6 +61,7 @@ def test_a_file_larger_than_a_request_is_replaced_in_steps(shell, application):
     assert application.map("m").keys() == ["a", "b", "c"]
 
 
+@pytest.mark.heavy
 def test_replace_restores_an_export_of_every_keyed_type(shell, application):
     application.map("map").set("a", 1, expires_at=4e9)
     application.counter_map("counts").add("a", 1)

@@ -19,6 +19,7 @@ FORM = [
 TEXT = json.dumps(FORM)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("write", "read"),
     [
@@ -53,6 +54,7 @@ def test_the_form_is_that_of_exports(shell, application):
     shell("del m a --tagged --if-value -", stdin=TEXT)
 
 
+@pytest.mark.heavy
 def test_workers_groups_and_registries(shell, application):
     application.queue("q").put(VALUE)
     shell("""queue work q --once --tagged -- sh -c 'printf %s "$FOLKMOOT_VALUE" > out'""")

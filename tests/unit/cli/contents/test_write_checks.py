@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "line", ["set m a 4", "value v set 4", "add l 4", "pub t 4", "import - --into m"]
 )
@@ -28,6 +29,7 @@ def test_pub_and_sub_follow_the_recorded_codec(shell, application):
         assert [line.split()[-1] for line in lines] == ["4", "50"]
 
 
+@pytest.mark.heavy
 def test_a_worker_follows_the_recorded_codec(shell, application):
     jobs = application.queue("q", codec="json")
     jobs.put(4)
@@ -98,6 +100,7 @@ def test_advice(shell, line, code, advice):
     assert advice in shell(line, code)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["sorted_map", "counter_map", "multi_map", "tree"])
 def test_a_plain_import_adds_to_other_kinds(shell, kind):
     for key in ("/b", "/a"):

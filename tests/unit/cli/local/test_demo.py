@@ -24,6 +24,7 @@ async def cluster() -> AsyncIterator[Cluster]:
         yield found
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("acknowledged", "unknown", "counted", "good"),
     [(3, 0, 3, True), (3, 1, 3, True), (3, 1, 4, True), (3, 0, 2, False), (3, 1, 5, False)],
@@ -47,6 +48,7 @@ async def test_a_write_that_is_lost_is_seen(cluster: Cluster) -> None:
     assert scene.faults == ["map: c is 1; 2 was acknowledged"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("stays", "said"),
     [
@@ -68,6 +70,7 @@ async def test_two_holders_at_once_are_seen(
             assert all(words in fault for words, fault in zip(said, scene.faults, strict=True))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("received", "said"),
     [

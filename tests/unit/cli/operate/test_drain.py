@@ -13,6 +13,7 @@ from tests.support.core.members import STEP_S
 from tests.support.replica.membership import cluster, fill, followers, hang, view
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("fault", "is_old", "advice"),
     [

@@ -36,6 +36,7 @@ def run(server_url, capsys):
     return lambda line, code=0: cli(line, code, url=server_url, capture=capsys).out
 
 
+@pytest.mark.heavy
 def test_resources_from_the_first_warning_to_the_remedy(run, application, tmp_path):
     for number in range(8):
         application.counter(f"page|visits/{number}").add()

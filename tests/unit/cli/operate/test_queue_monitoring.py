@@ -39,6 +39,7 @@ def an_hour_later(monkeypatch):
     monkeypatch.setattr(LocalMember, "estimated_log_time", lambda self: now(self) + 3_600_000)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("figure", "reached", "not_reached"),
     [

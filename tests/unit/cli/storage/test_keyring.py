@@ -85,6 +85,7 @@ def test_the_missing_key_is_named(keyring: str, monkeypatch: pytest.MonkeyPatch)
         assert why in cli(line, ExitCode.STORAGE).err
 
 
+@pytest.mark.heavy
 def test_a_backup_for_a_public_key(monkeypatch: pytest.MonkeyPatch) -> None:
     (key,) = Keyring.load("other").keys
     save = "snapshot save backup --data data --json --encrypt-for="

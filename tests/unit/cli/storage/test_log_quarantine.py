@@ -68,6 +68,7 @@ def stopped(tmp_path: Path) -> Stopped:
     return Stopped(tmp_path)
 
 
+@pytest.mark.heavy
 def test_members_that_stop_at_an_entry_go_on_without_the_resource(
     stopped: Stopped, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -28,6 +28,7 @@ def test_a_backup_with_a_like_name_stays(tmp_path: Path, monkeypatch: pytest.Mon
     assert sorted(one.name for one in tmp_path.iterdir()) == ["data", "new", "new.backup"]
 
 
+@pytest.mark.heavy
 def test_a_directory_with_a_like_name_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -94,6 +95,7 @@ def test_the_bump_is_the_one_that_is_given() -> None:
     assert 5000 < json.loads(cli("--json snapshot save after --data data").out)["index"] < 5100
 
 
+@pytest.mark.heavy
 @pytest.mark.usefixtures("data")
 def test_recover_reports_the_broken_resources_that_it_omits(
     monkeypatch: pytest.MonkeyPatch,

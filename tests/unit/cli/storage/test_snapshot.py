@@ -238,6 +238,7 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
     assert save(saved, data, "--force") == 0
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -290,6 +291,7 @@ def test_a_type_that_nobody_serves_is_told_before_anything_is_written(
     assert sorted(one.name for one in saved.parent.iterdir()) == ["backup", "node-1"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("command", ["inspect", "restore"])
 @pytest.mark.parametrize("at", [3, 30, 900, -40, -1])
 def test_damage_is_told_with_its_offset_and_nothing_is_made(
@@ -394,6 +396,7 @@ def test_a_member_that_never_ran_has_nothing_to_save(
     assert [one.name for one in tmp_path.iterdir()] == ["empty"]
 
 
+@pytest.mark.heavy
 def test_the_directory_of_a_program_is_restored_for_it(tmp_path: Path) -> None:
     """Reproduces a backup of `folkmoot.open("./data")` that no program could open any more."""
     before, path, after = tmp_path / "before", tmp_path / "backup", tmp_path / "after"

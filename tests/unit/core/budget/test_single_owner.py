@@ -51,6 +51,7 @@ def calculations(source):
     return [node for node in nodes if any(is_quantity(one, aliases) for one in operands(node))]
 
 
+@pytest.mark.heavy
 def test_only_the_budgets_calculate_with_free_space():
     found = [
         f"{name}:{node.lineno}: {ast.unparse(node)}"

@@ -204,6 +204,7 @@ async def test_a_deleted_resource_is_dead_for_its_holders_and_new_for_others() -
         assert (await anew.command("add", 1))[0] == 1
 
 
+@pytest.mark.heavy
 async def test_a_resource_that_nobody_holds_is_closed_so_that_it_can_be_collected() -> None:
     async with pair() as (client, server):
         resource = client.resource("idle", "lock")
@@ -215,6 +216,7 @@ async def test_a_resource_that_nobody_holds_is_closed_so_that_it_can_be_collecte
         assert [one.name for one in server.multiplexer.directory.resources.values()] == ["other"]
 
 
+@pytest.mark.heavy
 async def test_dropping_and_naming_again_in_one_turn_leaves_the_resource_usable() -> None:
     async with pair() as (client, _):
         for _ in range(3):

@@ -150,6 +150,7 @@ def test_a_cluster_that_was_only_described_before_a_fork_is_entered_there() -> N
     assert in_child(lambda: anyio.run(use)) == "returned 'nothing'"
 
 
+@pytest.mark.heavy
 def test_a_fork_never_writes_into_the_data_directory_and_does_not_keep_it(tmp_path: Path) -> None:
     """Reproduces a child whose copy of the server went on writing the parent's log, and a program
     that could not be started again while a worker of its predecessor lived.

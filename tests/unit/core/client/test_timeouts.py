@@ -48,6 +48,7 @@ class Guard:
         self.lost_at.append(anyio.current_time())
 
 
+@pytest.mark.heavy
 @in_virtual_time
 async def test_an_idle_session_lives_by_its_keep_alives() -> None:
     async with world() as (client, server, _):
@@ -210,6 +211,7 @@ async def test_a_member_that_is_gone_is_passed_over() -> None:
         assert (await resource.command("add", 1))[0] == 2
 
 
+@pytest.mark.heavy
 @in_virtual_time
 async def test_the_client_goes_to_the_leader_and_follows_it() -> None:
     async with three_members() as (client, nodes, _):

@@ -135,6 +135,7 @@ GRAPHS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("graph", GRAPHS, ids=str)
 @pytest.mark.parametrize("seed", range(4))
 def test_bug_a8_a_partial_partition_gets_one_stable_leader(graph: str, seed: int) -> None:

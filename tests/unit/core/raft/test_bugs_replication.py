@@ -211,6 +211,7 @@ def test_bug_b11_duplicate_replies_trigger_no_appends() -> None:
     assert server.refuse(2, 1, 1) == []
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("loss", [0.0, 0.05])
 def test_bug_b11_duplicated_messages_do_not_multiply_the_traffic(loss: float) -> None:
     """A tenth of all messages is repeated: the rate stays below three times the plain one."""

@@ -56,6 +56,7 @@ def test_a_configuration_is_unchanged_by_encoding_and_decoding(
     assert Configuration.from_payload(configuration.to_payload(), 7) == configuration
 
 
+@pytest.mark.heavy
 @given(st.binary(max_size=60))
 def test_arbitrary_payloads_raise_only_the_protocol_error(payload: bytes) -> None:
     with pytest.raises(RemoteProtocolError):

@@ -42,6 +42,7 @@ def lags_during_writes(world, watched, interval_s):
     return lags
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("interval_s", "most"), [(1e-5, DEFER_ENTRIES - 1), (DEFER_S / 3.5, 3), (2 * DEFER_S, 0)]
 )

@@ -27,6 +27,7 @@ def put(client: Client, count: int, value: bytes = VALUE) -> None:
         client.send(client.commands([["m", "map", 1, {}], "set", [str(number), value]]))
 
 
+@pytest.mark.heavy
 def test_a_backlog_from_a_partition_is_forwarded_in_small_frames() -> None:
     """Reproduces a server that never recovered: all of it made one frame that no link takes."""
     world, follower, clients = follower_with_clients(6)
@@ -97,6 +98,7 @@ def sessions_of(one: Wired) -> set[int]:
     return {COMMANDS_HEADER.unpack_from(payload)[0] for payload in payloads}
 
 
+@pytest.mark.heavy
 def test_a_small_write_leaves_first_after_a_cut_however_much_others_have_waiting() -> None:
     """Reproduces a client's first write that waited 27 s behind 68 MB of others."""
     world, _, greedy, neighbour = neighbours(6)

@@ -37,6 +37,7 @@ def forward(world: Members, *groups: Group) -> None:
     leader.replica.peer_frame(NodeId(sender), FORWARD, body, world.now)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("group", "why"),
     [

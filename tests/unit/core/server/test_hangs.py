@@ -67,6 +67,7 @@ async def get(cluster):
     return (await cluster.resource(Hanging, "total").query("get"))[0]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("how", hanging.INTERRUPTIBLE)
 async def test_a_hung_command_breaks_only_its_resource(cluster, how, caplog):
     set_hang("add2", how)

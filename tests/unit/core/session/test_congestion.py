@@ -279,6 +279,7 @@ async def test_bug_k4_overload_is_shed_and_ends_soon_after_its_cause() -> None:
     assert outcomes == {"answered": outcomes["answered"], "Overloaded": refused}
 
 
+@pytest.mark.heavy
 @in_virtual_time
 async def test_nothing_is_shed_that_has_no_timeout() -> None:
     outcomes = Counter[str]()

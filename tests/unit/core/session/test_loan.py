@@ -76,6 +76,7 @@ def commit(loan, request):
     loan.end(request.progress)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("ending", ["committed", "adopted"])
 @pytest.mark.parametrize("dropped", [0, 2])
 @pytest.mark.parametrize("case", CASES)

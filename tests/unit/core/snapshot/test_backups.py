@@ -247,6 +247,7 @@ def test_an_index_that_never_comes_takes_no_place(world) -> None:
     Operator(world, world.leader).save(world.leader.replica.multiplexer.index)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("asks_for", ["the same files", "newer files", "the same bytes"])
 def test_one_that_stands_still_gives_way(world, asks_for: str) -> None:
     world.put("a", 1)
@@ -445,6 +446,7 @@ def erased(world):
     return result
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("spare_bytes", "is_erased"), [(0, False), (14_000, True), (1 << 20, True)]
 )
@@ -456,6 +458,7 @@ def test_deleted_data_is_erased_as_far_as_space_allows(spare_bytes, is_erased):
     assert erased(world) == is_erased == (not secrets_in(world))
 
 
+@pytest.mark.heavy
 def test_erasing_ends_although_clients_keep_overwriting_values():
     world = with_deleted_values()
     traffic = Traffic(world)
@@ -473,6 +476,7 @@ def test_a_backup_is_saved_although_the_disk_fills_while_erasing(monkeypatch):
     assert not erased(world)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("has_other_backup", [False, True])
 def test_erasing_never_makes_the_disk_low(has_other_backup):
     """The past, or another backup, keeps the files that erasing replaces."""

@@ -53,6 +53,7 @@ def test_every_phase_ends_without_new_entries(phase):
     )
 
 
+@pytest.mark.heavy
 def test_no_other_class_assigns_to_the_policy():
     found = [
         f"{path.name}:{node.lineno}"

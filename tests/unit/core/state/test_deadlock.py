@@ -303,6 +303,7 @@ def test_the_work_that_a_search_counts_grows_with_its_steps() -> None:
     assert 2000 < steps_of(world, search) < 20 * world.log.mux._frame.context.budget.used
 
 
+@pytest.mark.heavy
 def test_a_circle_is_found_beside_tasks_that_wait_for_many_locks() -> None:
     world = World(20)
     names = [f"lock {number}" for number in range(100)]

@@ -236,6 +236,7 @@ def test_two_verdicts_at_one_entry_and_one_at_another() -> None:
     assert broken(world) == [["three", "one", "two"]] * 3
 
 
+@pytest.mark.heavy
 def test_no_state_is_compacted_that_may_be_nobody_elses() -> None:
     """Or a member that was wrong would have nothing right to start from."""
     world = cluster()

@@ -54,6 +54,7 @@ def test_histories_are_the_same_with_shards_and_survive_restores(monkeypatch):
             run(seed, compacts=True)
 
 
+@pytest.mark.heavy
 def test_deadlines_are_the_same_with_overflows(monkeypatch):
     def trace():
         random, table = Random(0), Deadlines()

@@ -73,6 +73,7 @@ FAULTS = [
 ]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("how", "text"), FAULTS)
 @pytest.mark.parametrize("others", [0, 2])
 @pytest.mark.parametrize("by_name", [False, True])

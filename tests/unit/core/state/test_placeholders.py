@@ -99,6 +99,7 @@ def outcome(type_name, watch, setting, route, *, watched):
     return answer if type(write[0]) is int else answer[1:], found, world.resource is None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("type_name", "watch", "setting"), CASES)
 @pytest.mark.parametrize(
     "route", ["write", "snapshot", "transaction", "rejected transaction", "own watch", "open"]

@@ -30,6 +30,7 @@ def check_against_recount(state):
         assert census.figures_of(name, now)["ready_age"] == (age_ms and age_ms / 1000)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(scaled(3, 100)))
 def test_every_kind_of_change_is_counted(log, seed):
     random, client, freeze, seen = Random(seed), log.client(), None, set()

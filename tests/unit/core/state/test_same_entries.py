@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from importlib import import_module
 
 import attrs
+import pytest
 
 from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.state.machine import Machine
@@ -85,6 +86,7 @@ def follow_renames(pinned: list[str], found: list[str]) -> Iterator[str]:
         yield line
 
 
+@pytest.mark.heavy
 def test_old_entries_do_what_they_did(rewrite: bool) -> None:
     found = [*constants()]
     kinds: list[type[Machine]] = [Directory, *BUILTIN_MACHINES]

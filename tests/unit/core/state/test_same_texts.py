@@ -99,6 +99,7 @@ def texts(node: ast.AST, local: set[str]) -> Iterator[str]:
         yield from texts(child, local)
 
 
+@pytest.mark.heavy
 def test_replicated_texts_are_unchanged(rewrite: bool) -> None:
     found: set[str] = set()
     for name, tree in pins.applying(without=frozenset()).items():

@@ -15,6 +15,8 @@ from importlib import import_module
 from operator import attrgetter
 from zlib import crc32
 
+import pytest
+
 from folkmoot import Context, Machine, command
 from folkmoot.core.config import LimitsConfig, with_replicated_limits
 from folkmoot.core.errors import ConditionFailed
@@ -200,6 +202,7 @@ def locks(log: Log) -> Iterator[str]:
     yield "take over"
 
 
+@pytest.mark.heavy
 def test_measured_work_is_unchanged(rewrite: bool) -> None:
     work = attrgetter(counter())
     found = []

@@ -108,6 +108,7 @@ def test_the_refusal_names_the_origin_and_the_limit() -> None:
     assert text.endswith(f"for addresses with less than {MANY}")
 
 
+@pytest.mark.heavy
 def test_ended_sessions_leave_no_growing_bookkeeping() -> None:
     sessions = SessionTable()
     for index in range(1, 5000):

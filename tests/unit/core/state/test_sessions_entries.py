@@ -58,6 +58,7 @@ def test_a_sequence_that_is_not_the_next_is_refused(first: int) -> None:
     assert results.errors[0][1:4:2] == ["sequence_gap", 1]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", sorted(set(Kind) - {Kind.COMMANDS}))
 @pytest.mark.parametrize(
     "payload",

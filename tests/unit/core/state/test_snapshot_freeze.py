@@ -601,6 +601,7 @@ def test_items_are_restored_from_blocks_of_any_size() -> None:
     assert len(machine.things) == 10_000
 
 
+@pytest.mark.heavy
 def test_a_superseded_part_takes_little_memory_until_the_next_compaction() -> None:
     """Reproduces servers of 270 MiB under writes of 200 keys each, with 4 KB of live data."""
     tracemalloc.start()

@@ -100,6 +100,7 @@ def test_a_partial_backup_can_be_verified_before_it_is_renamed() -> None:
     assert files.list() == [PARTIAL]
 
 
+@pytest.mark.heavy
 def test_a_backup_cut_short_anywhere_is_found_out(saved: tuple[bytes, Archive, Contents]) -> None:
     data, _, _ = saved
     for size_bytes in range(len(data)):

@@ -160,6 +160,7 @@ def test_bug_e5_trimming_at_the_compaction_index_and_beside_it(by: int) -> None:
     )
 
 
+@pytest.mark.heavy
 def test_small_segments_are_given_up_though_they_have_few_bytes() -> None:
     """Each backup may seal one: ten a second were kept for ever, and made the next one dearer."""
     compactor = begun(1)
@@ -173,6 +174,7 @@ def test_small_segments_are_given_up_though_they_have_few_bytes() -> None:
     assert len(kept) <= SMALL_SEGMENTS_MAX + 1
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("keep", [0, 1, 500, 3000, 1 << 30])
 @pytest.mark.parametrize("needed", [None, 0, 20, 60, 1 << 30])
 def test_bug_e7_trimming_keeps_exactly_the_requested_amount_of_log(
@@ -197,6 +199,7 @@ def test_bug_e7_trimming_keeps_exactly_the_requested_amount_of_log(
         assert store.trim_target(keep, keep_max, needed) == wanted
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("by", [-1, 0, 1])
 @pytest.mark.parametrize("chunks", [1, 2, 3])
 def test_bug_e6_files_of_whole_chunks_and_a_byte_more_or_less(chunks: int, by: int) -> None:

@@ -34,6 +34,7 @@ def check(store: LogStore, compactor: Compactor) -> None:
     store.snapshot.loaded(source)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(scaled(10, 40)))
 def test_the_snapshot_holds_what_lives(seed: int) -> None:
     files = MemoryFiles()
@@ -129,6 +130,7 @@ def largest_step(batches: int, keys: int) -> tuple[int, int]:
     return most_lines, most_bytes
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("keys", [5, 5000])
 def test_no_step_grows_with_what_is_compacted(keys: int) -> None:
     """Steps hold the interpreter: each looks at so many entries, records and bytes, however many

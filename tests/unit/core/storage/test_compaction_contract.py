@@ -83,6 +83,7 @@ def test_a_snapshot_goes_to_another_disk(disk: Disk) -> None:
     store.close()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_read", [False, True])
 def test_an_outdated_incoming_snapshot_is_deleted_unless_it_is_being_read(
     disk: Disk, is_read: bool
@@ -121,6 +122,7 @@ def test_a_compaction_that_is_given_up_leaves_nothing(disk: Disk) -> None:
     store.close()
 
 
+@pytest.mark.heavy
 def test_one_thread_compacts_while_another_writes(disk: Disk) -> None:
     """As a server does: they only take turns where MANIFEST changes."""
     compactor = begun(1, disk(), keys=30)

@@ -105,6 +105,7 @@ def test_a_first_batch_larger_than_a_segment_enlarges_it(disk: Disk) -> None:
     log.store.close()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("cut", [0, 1, 9, 17, 18, 19, 35, 59, 60])
 def test_truncation_cuts_and_appending_goes_on(disk: Disk, cut: int) -> None:
     log = Log(disk())

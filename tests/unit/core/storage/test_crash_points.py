@@ -55,6 +55,7 @@ def power_cuts(name: str) -> Iterator[tuple[int, MemoryFiles, Step]]:
             return
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("survive", range(len(SURVIVE)))
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_crash_at_every_operation(name: str, survive: int) -> None:
@@ -63,6 +64,7 @@ def test_crash_at_every_operation(name: str, survive: int) -> None:
         check(files, step)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_killed_at_every_operation_and_the_power_cut_after_recovery(name: str) -> None:
     """What a restarted server saw, and has spoken of since, a power cut must not take back."""

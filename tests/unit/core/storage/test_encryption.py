@@ -240,6 +240,7 @@ def test_a_backup_needs_the_key_it_is_for_and_no_other(
         read(data, keyring)
 
 
+@pytest.mark.heavy
 def test_a_backup_flipped_or_cut_at_any_byte_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encrypted_backup, "CHUNK_BYTES", 300)
     data = saved(filled(OLD)[2])

@@ -61,6 +61,7 @@ def test_a_directory_is_made_only_for_a_whole_identity(wrong: dict[str, Any]) ->
         open_log(MemoryFiles(), identity=attrs.evolve(OWNER, **wrong))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_again", [False, True], ids=["new", "in the place of an unused one"])
 def test_a_power_cut_while_a_directory_is_made_leaves_one_that_opens(is_again: bool) -> None:
     for step in itertools.count(1):
@@ -76,6 +77,7 @@ def test_a_power_cut_while_a_directory_is_made_leaves_one_that_opens(is_again: b
             assert open_log(files, identity=NEWCOMER).identity == NEWCOMER
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("was_installing", [False, True])
 def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id(was_installing: bool) -> None:
     """Whenever the power is cut. Its term would have had the directory refused."""

@@ -58,6 +58,7 @@ def refuse_links(files, name, new):
     raise StorageError("this file system has no hard links")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("value_bytes", [300, 3000])
 @pytest.mark.parametrize("disk", ["plain", "encrypted", "without hard links"])
 def test_the_past_reaches_back_by_the_threshold_and_is_bounded(disk, value_bytes, monkeypatch):
@@ -80,6 +81,7 @@ def test_the_past_reaches_back_by_the_threshold_and_is_bounded(disk, value_bytes
         digest_before(world, writes[0][0])
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("earlier_writes", [0, SMALL_PARTS_MAX], ids=["first point", "joining"])
 def test_a_power_cut_during_a_compaction_loses_none_of_the_past(earlier_writes):
     for step in itertools.count(1):
@@ -146,6 +148,7 @@ def test_the_past_gives_way_before_the_disk_is_low_and_then_returns(caplog):
     assert digest_before(world, index) == digest
 
 
+@pytest.mark.heavy
 def test_on_a_small_disk_the_past_shrinks_and_warns_once(caplog):
     world = started(attrs.evolve(CONFIG, reserve_bytes=1 << 20))
     files = world[1].files

@@ -67,6 +67,7 @@ def test_the_disk_of_these_tests_is_whole() -> None:
     assert len(ITEMS) == 2
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", [*NAMES, manifest.NAME])
 def test_a_flipped_bit_at_every_byte(name: str) -> None:
     for offset in range(len(DISK[name])):
@@ -75,6 +76,7 @@ def test_a_flipped_bit_at_every_byte(name: str) -> None:
         refused(files.contents(), name)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", [*NAMES, manifest.NAME])
 def test_cut_short_at_every_byte(name: str) -> None:
     for size_bytes in range(len(DISK[name])):
@@ -245,6 +247,7 @@ def test_records_out_of_order_are_refused() -> None:
             contents(StoredSnapshot(files, [writer.close(20)]))
 
 
+@pytest.mark.heavy
 def test_a_small_record_does_not_expand_without_limit() -> None:
     """A few kilobytes of zlib may claim gigabytes: no more is made of them than the file holds."""
     bomb = zlib.compress(bytes(64 << 20), 9)

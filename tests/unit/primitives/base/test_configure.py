@@ -28,6 +28,7 @@ def configure(harness, **changes):
     return result
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 async def test_settings_survive_idleness_and_a_restart(tmp_path):
     def proxy(kind):
@@ -55,6 +56,7 @@ def test_settings_survive_a_snapshot_and_invalid_changes(kind):
     assert not harness.machine.idle()
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 async def test_listings_and_warnings_use_the_configured_settings(tmp_path):
     for size in (2, 3):

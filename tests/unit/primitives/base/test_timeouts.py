@@ -32,6 +32,7 @@ def run(program):
     simulate(main, seed=1)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", EXCLUSIVE)
 def test_second_acquire_times_out_as_both_errors(name):
     acquire, timeout = EXCLUSIVE[name]
@@ -118,6 +119,7 @@ def test_unanswered_query_for_the_holder_does_not_delay_the_timeout(monkeypatch)
     run(program)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("ttl", [-1, 0, "5"])
 def test_invalid_ttl_has_one_remedy(ttl):
     async def program(app, other, simulation):

@@ -42,6 +42,7 @@ class New:
 # Reads of more than a page
 
 
+@pytest.mark.heavy
 @simulated
 async def test_a_long_list_is_read_at_one_revision(cluster: folkmoot.Cluster) -> None:
     """Read in pages, it had values twice, or not at all."""
@@ -72,6 +73,7 @@ async def test_a_resync_has_all_of_the_longest_list(cluster: folkmoot.Cluster) -
     assert sum(map(len, first.snapshot)) == BYTES_MAX
 
 
+@pytest.mark.heavy
 def test_many_children_are_read_at_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that moves between the first page and the last was seen twice, or not at all."""
     monkeypatch.setattr(tree_machine, "PAGE_KEYS_MAX", 2)
@@ -101,6 +103,7 @@ def test_many_children_are_read_at_one_revision(monkeypatch: pytest.MonkeyPatch)
     simulated(body)()
 
 
+@pytest.mark.heavy
 @simulated
 async def test_a_page_of_children_is_bounded_in_bytes(cluster: folkmoot.Cluster) -> None:
     """4096 long names were more than an answer may be."""
@@ -115,6 +118,7 @@ async def test_a_page_of_children_is_bounded_in_bytes(cluster: folkmoot.Cluster)
 # Equality
 
 
+@pytest.mark.heavy
 @simulated
 async def test_a_value_is_equal_to_what_get_has_returned(cluster: folkmoot.Cluster) -> None:
     """Only equal bytes were equal, so a loop of get and replace never ended."""

@@ -72,6 +72,7 @@ BLOCKS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("kind", "ending"),
     [*((kind, ValueError) for kind in BLOCKS), ("lock", None), ("lock", asyncio.CancelledError)],
@@ -129,6 +130,7 @@ async def test_a_loss_cancels_the_children_of_a_block_whose_task_has_ended(folkm
         await asyncio.wait_for(stopped.wait(), 1)
 
 
+@pytest.mark.heavy
 async def test_collections_are_30_seconds_apart_in_a_process(folkmoot_simulation, collector):
     async with folkmoot.open() as first, folkmoot.open() as second:
         for number, cluster in enumerate([first, second] * 2):
@@ -148,6 +150,7 @@ async def test_a_disabled_collector_is_not_run(folkmoot_simulation, collector, n
     assert "the lock 'x' has ended inside the block" in caplog.text
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("ending", ["returns", "raises", "hangs"])
 async def test_a_job_that_abandons_a_generator_frees_its_grant_and_spares_the_worker(
     folkmoot_simulation, ending, caplog

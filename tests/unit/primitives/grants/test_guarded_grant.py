@@ -39,6 +39,7 @@ async def start(
     return scope
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("moment", ["unsent", "unanswered", "waiting", "granted"])
 async def test_bug_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
     """Acquire given up at the client but queued at the server, at every interleaving."""
@@ -80,6 +81,7 @@ async def test_bug_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
             pass
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("what", ["acquire", "hold"])
 async def test_bug_i4_a_cancellation_in_any_turn_leaves_the_lock_free(rigged, what: str) -> None:
     """From before the command is sent until long after the grant has arrived, turn by turn."""

@@ -101,6 +101,7 @@ async def test_a_lease_cannot_touch_the_member_of_another_owner(sim, a, b):
     assert await a.group("g").members() == {}
 
 
+@pytest.mark.heavy
 @simulated
 async def test_a_member_of_a_lease_receives_messages_in_each_session(sim, a, b):
     lease = await b.lease(60)
@@ -147,6 +148,7 @@ async def test_a_timeout_of_several_locks_keeps_only_what_was_held(sim, a, b, ti
     assert held.held
 
 
+@pytest.mark.heavy
 @simulated
 async def test_a_lease_drains_a_semaphore(sim, a, b):
     grant = await a.semaphore("s", permits=3).drain(lease=await a.lease(30))
@@ -155,6 +157,7 @@ async def test_a_lease_drains_a_semaphore(sim, a, b):
     assert grant.part == (await b.semaphore("s").describe()).held == 3
 
 
+@pytest.mark.heavy
 @simulated
 async def test_run_ends_with_its_lease(sim, a, b):
     started = []

@@ -11,6 +11,7 @@ from folkmoot.testing import MachineHarness, simulate
 ADD = "folkmoot_add_ttl"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", ["lock", "semaphore", "read_write_lock"])
 def test_added_time_survives_a_leader_change(kind):
     async def program():

@@ -49,6 +49,7 @@ def test_cancelled_waiters_cost_no_permits(clients, every, burst):
     assert 36 <= sum(2 <= at - passed[0][1] < 6 for _, at in passed) <= 41
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_dead_client_wastes_three_seconds(fault):
     passed = []
@@ -64,6 +65,7 @@ def test_dead_client_wastes_three_seconds(fault):
     assert passed[-1][1] - passed[-2][1] < 3.5
 
 
+@pytest.mark.heavy
 def test_order_holds_across_clients():
     passed = []
 

@@ -72,6 +72,7 @@ async def test_every_write_takes_expires_at(simulation, cluster):
     assert await cluster.set("s").size() == await cluster.multi_map("mm").size() == 0
 
 
+@pytest.mark.heavy
 @simulated
 async def test_time_without_a_leader_counts_towards_expires_at(simulation, cluster):
     codes = cluster.map("m")
@@ -135,6 +136,7 @@ async def test_a_key_that_awaits_removal_is_absent(simulation, cluster):
     assert await counts.get("a") == 1
 
 
+@pytest.mark.heavy
 @simulated
 async def test_many_keys_expire_by_both_ttl_and_wall_time(simulation, cluster):
     codes, at = cluster.map("m"), now(simulation)

@@ -42,6 +42,7 @@ async def until_end(changes):
     return found
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("kind", ["map", "sorted_map"])
 @pytest.mark.parametrize("where", [{}, {"key": "a"}, {"prefix": "a"}])
@@ -81,6 +82,7 @@ async def test_exactly_the_last_changes_are_retained(cluster, count):
         assert (await replayed(m, revisions[-count - 2]))[0].snapshot == {"k": n}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "cause", ["count", "bytes", "off", "off and on", "recreated", "future", "bulk deletion"]
 )

@@ -365,6 +365,7 @@ def watched(sessions: int, keys: int) -> Harness:
     return harness
 
 
+@pytest.mark.heavy
 def test_a_clear_is_a_bounded_number_of_events_however_many_watch() -> None:
     """A clear of 50 bytes stopped all servers for a minute."""
     harness = watched(EVENTS_MAX // 500, 500)

@@ -166,6 +166,7 @@ def test_a_view_can_wait_for_unrelated_and_future_revisions():
     simulate(main, seed=1)
 
 
+@pytest.mark.heavy
 def test_oversized_view_keeps_its_contents_and_recovers():
     async def main(sim):
         async with folkmoot.open() as cluster:

@@ -47,6 +47,7 @@ async def tenants(runtime, cluster, kind, loop):
     return seen[:2]
 
 
+@pytest.mark.heavy
 @each_kind
 @each_loop
 async def test_an_async_job_starts_with_the_context_of_its_starter(kind, loop):
@@ -101,6 +102,7 @@ def test_cancelling_all_tasks_stops_the_worker(caplog):
     assert "worker continues" not in caplog.text
 
 
+@pytest.mark.heavy
 @pytest.mark.folkmoot(seeds=1)
 @on_asyncio
 async def test_a_job_that_is_always_cancelled_does_not_starve_others(folkmoot_simulation, caplog):

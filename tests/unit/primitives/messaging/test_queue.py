@@ -140,6 +140,7 @@ def test_a_delivery_to_a_worker_that_was_dead_already_is_no_attempt() -> None:
     assert len(harness.query(9, "dead", 0, 9)) == 1, "who was alive may have died of it"
 
 
+@pytest.mark.heavy
 def test_workers_that_die_together_do_not_use_up_an_item() -> None:
     seen: list[int] = []
 

@@ -19,6 +19,7 @@ def run(program):
     on_old_store(main, level=PROGRAM_LEVEL, servers=1)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_leased", [False, True])
 @pytest.mark.parametrize(
     ("then", "following", "dead"),
@@ -145,6 +146,7 @@ def test_dropped_letters_are_counted_and_logged_once(level, monkeypatch, caplog)
     assert [text.partition("'q' deleted ")[2].split()[0] for text in lines] == ["1", "3"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("cause", ["delay", "retry"])
 def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause):
     async def program(cluster):

@@ -97,6 +97,7 @@ def starts_of(test, attempts):
     return {value: round(at - starts[0][1]) for value, at in starts}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("attempts", "history", "ttl", "starts"),
     [
@@ -129,6 +130,7 @@ def test_a_jobs_earlier_losses_decide_whether_it_runs_alone(
     assert starts_of(test, attempts) == dict(zip((4, 5, 1), starts, strict=True))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("event", "starts"),
     [

@@ -81,6 +81,7 @@ async def test_bug_h5_a_subscriber_gets_a_gap_for_messages_past_the_retention() 
             assert await read(messages, 2) == ["3", "4"]  # asked for what there is
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("buffer", [1, 2, 3, 100])
 async def test_a_slow_reader_loses_nothing_that_is_retained(rigged, buffer: int) -> None:
     client = await rigged.client()
@@ -105,6 +106,7 @@ async def test_a_slow_subscriber_gets_a_gap_for_dropped_messages(rigged) -> None
         assert await read(messages, 6) == ["0", "1", gap, "5", "6", "7"]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("loss", ["expired", "cut", "connection"])
 async def test_a_subscriber_resumes_at_its_position_after_an_interruption(
     rigged, loss: str

@@ -271,6 +271,7 @@ def test_cursors_retain_a_limited_number_of_messages(monkeypatch: pytest.MonkeyP
         assert topic.query(1, "describe")["retained"] == count
 
 
+@pytest.mark.heavy
 def test_an_abandoned_cursor_retains_at_most_the_byte_limit() -> None:
     topic = Harness(TopicMachine, {"bytes": 1_000_000}, thorough=False)
     topic.command(1, "consume", "forgotten", 1)

@@ -57,6 +57,7 @@ def test_existing_cursor_ignores_a_position_ahead():
     run(test)
 
 
+@pytest.mark.heavy
 @each_reader
 @pytest.mark.parametrize("since", ["old", 0, None])
 def test_an_idle_topic_is_removed_and_an_old_position_yields_a_gap(reader, since):

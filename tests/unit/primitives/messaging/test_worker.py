@@ -60,6 +60,7 @@ async def take(queue, function):
         await function(task)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("closes", ["worker", "cluster"])
 def test_closing_gives_jobs_their_grace_and_takes_no_more(closes):
     async def test(cluster, queue):
@@ -73,6 +74,7 @@ def test_closing_gives_jobs_their_grace_and_takes_no_more(closes):
     assert in_virtual_time(test, 2, 18, 99, 0) == [(99, 0, ""), (0, 0, "")]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("options", "left"), [({"ttl": 2}, (99, 1, "exceeded ttl=2 s")), ({"grace": 1}, (99, 0, ""))]
 )
@@ -93,6 +95,7 @@ def test_a_stopped_job_cleans_up_under_its_fence(options, left):
     assert in_virtual_time(test, 99) == [left]
 
 
+@pytest.mark.heavy
 def test_stuck_jobs_are_replaced_up_to_a_limit(monkeypatch, caplog):
     monkeypatch.setattr(worker_pool, "REPLACED_MAX", 1)
 
@@ -107,6 +110,7 @@ def test_stuck_jobs_are_replaced_up_to_a_limit(monkeypatch, caplog):
     assert "reduces its concurrency to 0" in caplog.text
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("closes", ["worker", "cluster"])
 def test_a_job_can_close_its_own_worker_or_cluster(closes):
     async def test(cluster, queue):
@@ -132,6 +136,7 @@ def test_a_worker_can_be_closed_during_a_hand_over():
     assert in_virtual_time(test, 99) == [(99, 0, "")]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", [take, folkmoot.Queue.run])
 @pytest.mark.parametrize("job", [sleep, checking])
 def test_a_job_that_notices_a_close_is_put_back(form, job):
@@ -145,6 +150,7 @@ def test_a_job_that_notices_a_close_is_put_back(form, job):
     assert in_virtual_time(test, 3) == [(3, 0, "")]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("error", "fails"),
     [
@@ -187,6 +193,7 @@ async def work(queue, function):
     await queue.worker(function).wait()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("form", "leave", "dead"),
     [
@@ -206,6 +213,7 @@ async def test_an_exit_propagates_and_uses_an_attempt_if_the_job_failed(jobs, fo
     assert (found.dead, found.ready) == (dead, 1 - dead)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("form", "releases", "calls", "kept"),
     [
@@ -260,6 +268,7 @@ def test_the_next_take_is_issued_before_the_acknowledgement_leaves(form, monkeyp
     assert unsent[1:] == [1, 1, 1]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", [work, folkmoot.Queue.run])
 @pytest.mark.parametrize("is_noticed", [True, False])
 def test_the_loop_continues_after_a_revoked_job_or_a_refused_acknowledgement(form, is_noticed):
@@ -335,6 +344,7 @@ async def test_leaving_the_block_reports_a_function_that_only_looked_async(jobs)
     assert [one.attempts for one in await jobs.next()] == [0]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("options", "left"), [({"ttl": 2}, [(5, 1, "exceeded ttl=2 s")]), ({"grace": 1}, [])]
 )
@@ -346,6 +356,7 @@ def test_a_late_job_that_noticed_nothing_is_acknowledged_only_after_grace(option
     assert in_virtual_time(test, 5) == left
 
 
+@pytest.mark.heavy
 def test_a_pause_begins_the_grace_and_takes_no_job_until_it_is_resumed():
     async def test(_, queue):
         async with queue.worker(sleep, concurrency=3, grace=5) as worker:

@@ -164,6 +164,7 @@ def test_types_other_than_classes_come_back(kind: Any, value: Any) -> None:
 ID = UUID(int=5)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
 @pytest.mark.parametrize(
     ("kind", "value"),
@@ -333,6 +334,7 @@ class FullName(Name):
     family: str = ""
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
 @pytest.mark.parametrize(
     ("kind", "value"),
@@ -492,6 +494,7 @@ def test_a_wrong_choice_is_refused_at_once(kind: Any, codec: Any, why: str) -> N
         values(kind, codec)
 
 
+@pytest.mark.heavy
 def test_data_names_no_class_and_brings_none_in() -> None:
     """Decoding imports nothing; cattrs is loaded only for `type=`."""
     script = (

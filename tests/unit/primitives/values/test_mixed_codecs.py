@@ -98,6 +98,7 @@ async def test_first_write_of_several_values(app, other):
     assert [await app.map(name).get("k") for name in "abc"] == [50] * 3
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("codec", "value"), [("msgpack", 50), (None, b"\xff")])
 def test_every_primitive_returns_a_msgpack_value(codec, value):
     async def program(app, other):

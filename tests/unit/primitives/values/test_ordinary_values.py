@@ -74,6 +74,7 @@ def nested(depth):
     return value
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
 @pytest.mark.parametrize(
     ("kind", "value"),

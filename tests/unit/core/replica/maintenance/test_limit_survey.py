@@ -122,6 +122,7 @@ def test_every_row_is_measured_and_exported_without_names(site):
     assert site.warnings("client_certificate") == [("near", ANN)]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("limit", "add"),
     [

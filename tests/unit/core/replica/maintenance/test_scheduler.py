@@ -50,6 +50,7 @@ def refuse(replica: Replica, why: Untaken, now: float) -> None:
     replica.applier._dispatch(Applied(results=[results]), now)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "happens",
     [

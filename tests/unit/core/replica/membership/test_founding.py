@@ -97,6 +97,7 @@ class Directories:
                 self.go_on(node_id)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("count", [2, 3, 5])
 def test_all_found_one_cluster_in_the_end(count: int) -> None:
     for seed in range(scaled(15, 60)):

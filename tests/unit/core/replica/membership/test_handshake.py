@@ -91,6 +91,7 @@ def test_a_first_greeting_that_comes_late_sends_nobody_away() -> None:
     assert "the data directory of member 3 is new" in str(refusal(world, said))
 
 
+@pytest.mark.heavy
 def test_bug_d11_no_election_starts_before_all_founders_have_met() -> None:
     world = Members()
     world.cluster_id = NO_CLUSTER
@@ -134,6 +135,7 @@ def test_a_server_that_was_started_as_another_one_at_first_is_itself_later() -> 
     world.elect()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("at", "value", "told"),
     [
@@ -283,6 +285,7 @@ def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
     assert "lost its majority and was replaced" in str(error)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("wrong", [{"machines": 5}, {"beginning": []}, {"claim": 5}])
 def test_a_greeting_with_a_field_of_another_type_is_refused(wrong: dict[str, Any]) -> None:
     world = founded()

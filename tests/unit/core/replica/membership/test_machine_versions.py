@@ -135,6 +135,7 @@ def _is_taken(world: Members, node_id: int, operation: list[Any]) -> bool:
     return not doubts([operation], replica.multiplexer, replica.member_types)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("new", "operation"),
     [
@@ -170,6 +171,7 @@ def test_a_new_call_is_accepted_once_the_log_records_that_all_members_know_it(
     assert _is_taken(world, 2, operation), "it has heard nobody, and its log says so"
 
 
+@pytest.mark.heavy
 def test_a_command_stays_in_force_until_no_member_has_it() -> None:
     """Else one member that is started with too little holds all up; or, were it to stay for good,
     a second attempt at an upgrade that was taken back would be unguarded.

@@ -93,6 +93,7 @@ def test_the_field_that_is_wrong_is_named_though_another_has_the_same_value() ->
         decode(FrameType.HELLO, pack([1, 1, b"", 0, ""]))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("part", [b"\x90", b"\x91\x90", b"\x80", b"\x81\xa0\xc0"])
 @pytest.mark.parametrize("frame_type", [FrameType.COMMANDS, FrameType.READ])
 def test_a_megabyte_of_lists_inside_of_an_argument_is_refused_while_it_is_decoded(

@@ -108,6 +108,7 @@ def test_every_operation_of_the_directory_under_every_right(right: str | None) -
     assert (code(world.as_().do(0, "open", "it/new", "map", 1, {})) != DENIED) is may_create
 
 
+@pytest.mark.heavy
 @each_machine
 def test_a_reader_leaves_no_trace(machine: type[Machine]) -> None:
     world, random = World(it="read"), Random(1)
@@ -120,6 +121,7 @@ def test_a_reader_leaves_no_trace(machine: type[Machine]) -> None:
     assert world.mux.directory.snapshot() == before
 
 
+@pytest.mark.heavy
 @each_machine
 def test_stored_bytes_follow_from_the_state(machine: type[Machine]) -> None:
     world, random = World(), Random(2)

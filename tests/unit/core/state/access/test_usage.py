@@ -52,6 +52,7 @@ def test_totals_are_the_same_after_a_restore(seed, level):
     assert log.replay().digest() == log.mux.digest()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("level", "frames"), [(6, 4), (7, 0)])
 def test_checks_defer_commands_only_below_level_7(level, frames):
     assert crowded(level).deferred == frames
