@@ -62,6 +62,7 @@ from folkmoot.primitives.coordination.election_machine import (
 )
 from folkmoot.primitives.grants.acquire import held_by_client
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.enclosing import EnclosingGrants
 from folkmoot.primitives.grants.guarded_grant import (
     Grant,
     Guarded,
@@ -325,7 +326,9 @@ class Campaign(Generic[V]):
         return await self.start()
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await self.close()
+        grants = EnclosingGrants()
+        with grants.when(grants.is_lost, self._candidacy.stop_without_cleanup):
+            await self.close()
 
     async def _run(self) -> None:
         IN_CALLBACK.set(True)
