@@ -165,7 +165,8 @@ class Lease:
     def revoke(self, *, timeout: Duration | None = None) -> None:
         """End the lease now: release its grants and delete its keys. Idempotent.
 
-        Code that still runs under one of its grants is not waited for.
+        Code that still runs under one of its grants is not waited for. The lease's `with`
+        block is stopped, unless it belongs to this object or encloses the call.
 
         Args:
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.

@@ -53,6 +53,7 @@ PORTIONS: Bounds = {
     "core.state.contract.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
+    "primitives.grants.lease_claim": {"POLLS_MAX": FEW},
     "primitives.watching.pacing": {"STEP_ITEMS": FEW},
     "primitives.watching.subscription": {"PAGE_MESSAGES": FEW},
     "primitives.base.retained": {"PAGE_BYTES_MAX": BYTES},

@@ -2,6 +2,8 @@
 
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
@@ -52,3 +54,31 @@ def test_a_transaction_writes_for_a_lease(cluster):
     assert status.get("17") == "running"
     lease.revoke()
     assert status.get("17") is None
+
+
+@pytest.mark.parametrize("is_same_object", [False, True])
+@pytest.mark.parametrize("is_inside", [False, True])
+def test_a_revocation_stops_a_block_unless_it_is_its_own(cluster, is_inside, is_same_object):
+    lease = cluster.lease(60)
+    revoker = lease if is_same_object else cluster.find_lease(lease.id)
+    is_stopped = not (is_inside or is_same_object)
+    lost, lost_by_revoker = lease.lost, revoker.lost
+    with (
+        pytest.raises(LeaseLost) if is_stopped else nullcontext(),
+        lease,
+        ThreadPoolExecutor() as pool,
+    ):
+        if is_inside:
+            revoker.revoke()
+        else:
+            pool.submit(revoker.revoke).result()
+        cluster.counter("c").add(1)
+    assert (lost.is_set(), lost_by_revoker.is_set()) == (is_stopped, False)
+    assert cluster.counter("c").get() == (not is_stopped)
+
+
+def test_a_revocation_through_another_object_sets_lost_without_a_block(cluster):
+    lease = cluster.lease(60)
+    lost = lease.lost
+    cluster.find_lease(lease.id).revoke()
+    assert lost.is_set()

@@ -1,13 +1,18 @@
 """Leases through the async API, against three simulated servers."""
 
+import asyncio
 import functools
 import pickle  # noqa: TID251 - a lease must refuse it
+from contextlib import nullcontext
+from unittest import mock
 
 import anyio
 import pytest
 
 import folkmoot
 from folkmoot import LeaseLost, LockLost, LockTimeout, UsageError
+from folkmoot.primitives.grants import lease_claim
+from folkmoot.testing import simulate
 from tests.support.primitives.leases import is_free, lose_session, simulated
 
 pytestmark = pytest.mark.slow
@@ -367,3 +372,77 @@ async def test_mistakes_are_named_without_the_secret(sim, a, b):
         pickle.dumps(lease)
     assert secret not in f"{lease!r} {grant!r} {await a.leases()} {await a.explain('held')}"
     assert await is_free(a)
+
+
+async def leave_block(lease):
+    async with lease:
+        pass
+
+
+@pytest.mark.parametrize(
+    ("inside", "outside", "is_stopped"),
+    [
+        (None, lambda same, found: found.revoke(), True),
+        (None, lambda same, found: leave_block(found), True),
+        (None, lambda same, found: same.revoke(), False),
+        (lambda found: found.revoke(), None, False),
+        (lambda found: asyncio.gather(found.revoke()), None, False),
+        (leave_block, None, False),
+    ],
+    ids=["other object", "other block", "same object", "inside", "child task", "inner block"],
+)
+@simulated
+async def test_a_revocation_stops_a_block_unless_it_is_its_own(
+    sim, a, b, inside, outside, is_stopped
+):
+    lease, has_finished = await a.lease(60), False
+    found = await a.find_lease(lease.id)
+
+    async def handle_request():
+        await anyio.sleep(1)
+        await outside(lease, found)
+
+    async with a.lock("around both"), anyio.create_task_group() as tasks:
+        if outside:
+            tasks.start_soon(handle_request)
+        with pytest.raises(LeaseLost, match="revoked") if is_stopped else nullcontext():
+            async with lease:
+                if inside:
+                    await inside(found)
+                await anyio.sleep(2)
+                has_finished = True
+    assert has_finished is not is_stopped
+    assert await b.leases() == []
+
+
+@pytest.mark.parametrize("call", ["lease", "renew"])
+def test_the_deadline_counts_from_the_request_not_from_the_reply(call):
+    async def holder(sim):
+        async with folkmoot.open() as cluster:
+            lease = await cluster.lease(10)
+            calls = {"lease": lambda: cluster.lease(10), "renew": lease.renew}
+            sent = sim.time
+            asyncio.get_running_loop().call_later(0.0002, lambda: sim.pause("holder", seconds=2))
+            lease = await calls[call]() or lease
+            assert sim.time > sent + 2
+            assert 6 < lease.remaining < 8
+
+    async def main(sim):
+        await sim.start(holder, sim, name="holder")
+
+    simulate(main, seed=1)
+
+
+@simulated
+async def test_a_lease_remembers_only_its_latest_polls(sim, a, b):
+    lease = await a.lease(60)
+    with mock.patch.object(lease_claim, "POLLS_MAX", 2):
+        for name in "xyz":
+            await b.lock(name).acquire()
+            with pytest.raises(LockTimeout):
+                await a.lock(name).acquire(lease=lease, keep_place=True, timeout=0.1)
+    assert [name for name, _ in lease._state.polls] == ["y", "z"]
+    await b.lock("x").release()
+    assert (await a.lock("x").acquire(lease=lease, keep_place=True, timeout=1)).held
+    await lease.revoke()
+    assert not lease._state.polls
