@@ -76,6 +76,22 @@ if sys.platform == "win32":
 else:
     import posix  # gevent's versions of `subprocess` and `os.waitpid` work only in the main thread
 
+    # This runs without `site`, so every descriptor is an inherited one. Start-up hooks, such as
+    # `sitecustomize`, run only in the next interpreter, which keeps their files and threads.
+    # It calls `setsid` because not every build of Python has posix_spawn(setsid=True).
+    _DAEMONIZE = """\
+import os, sys
+os.setsid()
+if os.fork():
+    os._exit(0)
+try:
+    end = max(map(int, os.listdir("/dev/fd"))) + 1
+except FileNotFoundError:
+    end = os.sysconf("SC_OPEN_MAX")
+os.closerange(3, end)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+
     def spawn_daemon(
         python: str,
         program: str,
@@ -83,14 +99,13 @@ else:
         variables: Mapping[str, str],
         streams: tuple[int | None, int],
     ) -> Callable[[], object]:
-        """Run Python code that may outlive this process. The code must call `detach`.
+        """Run Python code that may outlive this process. It inherits only its standard streams.
 
         `streams` are the descriptors for its input (None for no input) and its output. Returns a
         blocking function that reaps the process; call it in a thread.
         """
         source, output = streams
-        # Not every build of Python has posix_spawn(setsid=True).
-        command = [python, "-P", "-c", f"import os;os.setsid();{program}", *arguments]
+        command = [python, "-S", "-P", "-c", _DAEMONIZE, python, "-P", "-c", program, *arguments]
         pid = posix.posix_spawn(
             python,
             command,
@@ -118,7 +133,12 @@ else:
                 posix.waitpid(target, 0)
 
     def detach() -> None:
-        """Close the descriptors that the daemon has inherited, and leave its parent's tree."""
+        """Finish the start of a daemon if a client of 0.9.0 or earlier has spawned it.
+
+        Such a client only makes it a session leader, and leaves it to close descriptors and fork.
+        """
+        if os.getsid(0) != os.getpid():
+            return
         try:
             end = max(map(int, os.listdir("/dev/fd"))) + 1
         except FileNotFoundError:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import anyio
 import attrs
+import psutil
 import pytest
 
 import folkmoot.sync
@@ -85,6 +86,25 @@ def test_the_server_is_private_and_inherits_no_files(shared):
             assert not files & {f"socket:[{inode}]" for inode in tcp}
             for path in shared.path, *shared.path.rglob("*"):
                 assert not stat.S_IMODE(path.stat().st_mode) & 0o077, path
+
+
+HOOK = """
+import os, threading
+for name in "private", "inheritable":  # C libraries open the second kind
+    descriptor = os.open(f"{__file__}.{name}", os.O_CREAT | os.O_WRONLY)
+    os.set_inheritable(descriptor, name == "inheritable")
+os.dup(2)
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+"""
+
+
+def test_the_server_keeps_what_a_startup_hook_has_opened(shared, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(HOOK)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    with shared.open() as cluster:
+        cluster.wait_ready()
+        files = {Path(one.path).name for one in psutil.Process(shared.server_pid).open_files()}
+    assert files >= {"sitecustomize.py.private", "sitecustomize.py.inheritable"}
 
 
 @pytest.mark.slow
