@@ -2,8 +2,11 @@
 
 import dataclasses
 import enum
+import math
+import uuid
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 
 import attrs
@@ -232,3 +235,69 @@ def test_a_validator_migrates_a_value_before_aliases_apply(mode, target):
 
     assert read(Model, {"price": 3}).cents == 300
     assert read(Model, {"price": 3, "paid": True}).model_dump() == {"is_paid": True, "cents": 300}
+
+
+def from_cents(data):
+    """An idempotent conversion, which tells a stored price from a converted one by its type."""
+    price = data["price"]
+    return data if isinstance(price, Decimal) else data | {"price": Decimal(price) / 100}
+
+
+@pytest.mark.parametrize("mode", ["before", "wrap"])
+@pytest.mark.parametrize(
+    ("convert", "stored", "is_renamed"),
+    [
+        (from_cents, {"price": 1999, "paid": True}, True),
+        (from_cents, {"price": 1999, "paid": True, "weight": math.nan}, True),
+        (lambda data: {"id": uuid.uuid4()} | data, {"price": "19.99", "paid": True}, True),
+        (lambda x: from_cents(x) | {"id": uuid.uuid4()}, {"price": 1999, "paid": True}, True),
+        (lambda data: data.get("v1", data), {"v1": {"price": "19.99", "paid": True}}, True),
+        (lambda x: from_cents(x.get("v1", x)), {"v1": {"price": 1999, "paid": True}}, False),
+        (lambda x: x | {"price": "19.99" if "paid" in x else "0"}, {"paid": True}, False),
+    ],
+)
+def test_renaming_a_field_never_changes_another(mode, convert, stored, is_renamed):
+    function = {"before": lambda _, data: convert(data), "wrap": lambda _, x, go: go(convert(x))}
+
+    class Model(New):
+        price: Decimal
+        _convert = pydantic.model_validator(mode=mode)(classmethod(function[mode]))
+
+    for found in read(Model, stored), read(Box[Model | int], {"item": stored}).item:
+        assert (found.price, found.is_paid) == (Decimal("19.99"), is_renamed)
+
+
+def test_a_deep_recursive_model_with_a_validator_is_renamed():
+    class Part(New):
+        price: Decimal
+        below: "Part | None"
+        _convert = pydantic.model_validator(mode="before")(from_cents)
+
+    stored = None
+    for _ in range(40):
+        stored = {"price": 1999, "paid": True, "below": stored}
+    assert repr(read(Part, stored)).count("is_paid=True, price=Decimal('19.99')") == 40
+
+
+@pytest.mark.parametrize("lookalike", [{"type": "union", "choices": 3}, {"type": "typed-dict"}])
+def test_a_default_or_example_may_resemble_a_schema(lookalike):
+    class Model(BaseModel):
+        form: dict = Field(lookalike, examples=[lookalike], json_schema_extra=lookalike)
+        default: New
+
+    assert read(Model, {"default": {"paid": True}}) == Model(default=New(is_paid=True))
+
+
+def test_a_union_is_validated_with_its_models_configuration():
+    class Model(BaseModel, regex_engine="python-re"):
+        item: Annotated[str, Field(pattern="(?=a)")] | New
+
+    assert read(Model, {"item": {"paid": True}}).item.is_paid
+
+
+def test_a_model_can_switch_its_own_aliases_off():
+    class Model(New, validate_by_alias=False, validate_by_name=True):
+        inner: New
+
+    found = read(Model, {"paid": True, "inner": {"paid": True}})
+    assert (found.is_paid, found.inner.is_paid) == (False, True)
