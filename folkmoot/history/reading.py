@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,8 @@ from folkmoot.core.protocol.choice import NUMBER_MAX
 from folkmoot.history.calls import DELETED, FENCED, NEVER, UNKNOWN, Call, Digest, Resource, Session
 from folkmoot.history.recorder import FORMAT
 
+LINE_BYTES_MAX = 128 << 20
+"""Eight times the largest frame that a cluster can be configured to accept."""
 Line = dict[str, Any]
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
 """The exceptions that malformed history data can raise, here and in the models."""
@@ -167,7 +170,8 @@ def read(paths: Iterable[Path], skew_s: float | None = None) -> History:
     for path in paths:
         try:
             with path.open("rb") as file:
-                for number, text in enumerate(file, 1):
+                lines = iter(partial(file.readline, LINE_BYTES_MAX + 1), b"")
+                for number, text in enumerate(lines, 1):
                     reader.take(text, f"{path}:{number}")
         except OSError as error:
             raise UsageError(f"{path}: {error.strerror}; name a recorded history") from None
@@ -186,6 +190,11 @@ class _Reader:
         self._notes: list[str] = []
 
     def take(self, text: bytes, place: str) -> None:
+        if len(text) > LINE_BYTES_MAX:
+            raise UsageError(
+                f"{place} is longer than the limit of {LINE_BYTES_MAX >> 20} MiB for a line: give "
+                "files that were recorded with FOLKMOOT_HISTORY"
+            )
         try:
             if text.strip():
                 self._take(_decode(text.decode()), place)

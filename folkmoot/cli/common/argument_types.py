@@ -149,9 +149,16 @@ _ALIKE = (
     "validate check verify test",
 )
 """Groups of synonyms, used to suggest a command when the user types an unknown one."""
-_NESTED = {"backup": "snapshot save", "save": "snapshot save", "restore": "snapshot restore"}
+_NESTED = {
+    "backup": "snapshot save",
+    "save": "snapshot save",
+    "restore": "snapshot restore",
+    "clear": "cancel",
+    "purge": "cancel",
+}
 """Subcommands to suggest for an unknown word. They take precedence over `_ALIKE`, which would
-suggest `export` or `import`, although neither makes or restores a backup.
+suggest `export` or `import`, although neither makes or restores a backup. The help of
+`queue cancel` explains how to empty a queue.
 """
 
 

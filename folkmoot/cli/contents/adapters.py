@@ -40,7 +40,10 @@ async def open_adapter(
             "or counter_map"
         )
     if kind not in ADAPTERS:
-        raise ResourceTypeError(
+        error = ResourceTypeError(
             f"{name!r} is a {kind}, not a data primitive: `folkmoot inspect` shows its state"
         )
+        if kind == "queue":
+            vars(error)["hint"] = "to list or delete its jobs, see `folkmoot queue cancel --help`"
+        raise error
     return ADAPTERS[kind](cluster, name, timeout_s)

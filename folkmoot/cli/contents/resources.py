@@ -281,8 +281,8 @@ def delete(
 ) -> int:
     """Delete the resource NAME and its contents.
 
-    Its clients are notified: holders lose their locks, and watches end. Exits with 1 if the
-    resource does not exist.
+    Its clients are notified: holders lose their locks, and watches, workers and campaigns end.
+    Exits with 1 if the resource does not exist.
 
     After you delete a held lock, another client can acquire the same name immediately. The old
     holder may keep running until it is notified, so only fencing protects shared data.

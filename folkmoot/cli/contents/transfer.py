@@ -361,8 +361,8 @@ def _apply(
             options.applied = "yes"
         for name in lacking:
             options.notice(
-                f"{name!r} keeps its contents, although it was empty or absent at the export: to "
-                f"match the file, run `{options.command('resource', 'delete', name)}`"
+                f"{name!r} is not in the file, and keeps its contents. If you want to delete it, "
+                f"run `{options.command('resource', 'delete', name)}`"
             )
         more = {"not_in_file": lacking} if lacking else {}
         _summarize(options, job.sections, dry_run=dry_run, **more)

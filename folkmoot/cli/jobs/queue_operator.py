@@ -166,6 +166,9 @@ def cancel(options: Options, name: str, job: int) -> int:
 
     The job can be ready, delayed or a dead letter. Exits with 1 if it is running or does not exist.
 
+    To empty a queue, cancel the jobs that `queue next` and `queue delayed` list, until both list
+    none. Unlike `resource delete`, this keeps the queue's workers running.
+
     \b
     folkmoot queue next films
     folkmoot queue cancel films 17

@@ -59,7 +59,8 @@ def create(options: Options, ttl: float, label: str) -> int:
     """
     from folkmoot.cli.common.connect import with_cluster
 
-    if without_secrets(label) != label:
+    # Test the parts separately, because a digest after a colon looks like an access token.
+    if any(without_secrets(part) != part for part in label.split(":")):
         raise click.UsageError("--label contains a lease ID, which listings would show: remove it")
 
     async def use(cluster: Cluster) -> int:

@@ -73,3 +73,11 @@ def test_the_report_says_when_some_results_were_not_checked(run: Run) -> None:
     partly = told("map: good\na: set('k', 'x') -> 5\nb: read size() -> 1")
     assert "some results were not checked" in run(partly)[1]
     assert "some results were not checked" not in run(GOOD)[1]
+
+
+def test_an_endless_line_is_refused(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("folkmoot.history.reading.LINE_BYTES_MAX", 1 << 20)
+    assert run(GOOD + "x" * (1 << 20))[0] == 0
+    code, text = run(GOOD + "x" * (2 << 20))
+    assert code == 3
+    assert "h:7 is longer than the limit of 1 MiB" in text

@@ -81,3 +81,13 @@ def test_wait(shell, application):
     assert "did not equal '4'" in shell("get m k --wait 0.01 --equals 4", 1)
     assert "'x' is not in map 'm'" in shell("get m x --wait 0.01", 1)
     assert "needs --wait" in shell("get m k --equals 3", 2)
+
+
+def test_attempts_to_empty_a_queue_lead_to_the_way_to_do_it(shell, application):
+    application.queue("emails").put(1)
+    refusal = shell("clear emails", 1)
+    assert "folkmoot queue cancel --help" in refusal
+    assert "another name" not in refusal
+    for guess in "purge", "clear":
+        assert "Did you mean 'cancel'?" in shell(f"queue {guess} emails", 2)
+    assert "To empty a queue" in shell("queue cancel --help")

@@ -227,3 +227,4 @@ def test_replace_names_the_resources_that_were_empty_at_the_export(
     assert json.loads(shell("import saved.jsonl --replace --json")).get("not_in_file", []) == named
     shell("import saved.jsonl --replace")
     assert re.findall(r"resource delete (\S+) --url", shell.stderr) == named
+    assert re.findall(r"'(\S+)' is not in the file", shell.stderr) == named

@@ -225,3 +225,9 @@ def test_offline_tools_tell_leases_from_sessions(tmp_path, monkeypatch):
     assert (restored["sessions_ended"], restored["leases_ended"]) == (0, 1)
     advice = cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2").err
     assert "holders of leases may rely on their locks for up to 7," in advice
+
+
+def test_a_label_may_contain_a_digest(shell, application):
+    label = "build:" + "0123456789abcdef" * 4
+    shell(f"lease create --ttl 60 --label {label}")
+    assert [one.label for one in application.leases()] == [label]
