@@ -164,8 +164,9 @@ def open(
 
 
 SETTING_HINTS = {
-    f"open({name}=)": f"config=folkmoot.ClientConfig.from_environment({name}=...)"
+    f"open({guess}=)": f"config=folkmoot.ClientConfig.from_environment({name}=...)"
     for name in attrs.fields_dict(ClientConfig)
+    for guess in (name, name.removesuffix("_s"))
 }
 """What to write instead of passing a client setting directly to `open()`."""
 

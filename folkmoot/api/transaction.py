@@ -29,7 +29,7 @@ from folkmoot.core.client.first_call import (
 )
 from folkmoot.core.client.open_transactions import TransactionBlock
 from folkmoot.core.client.resource import Call, ResourceHandle
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import instead, warn
 from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.protocol.codec_record import CodecMismatch
@@ -137,7 +137,7 @@ class Transaction:
         self._client = client
         self._timeout = timeout
         self._steps: list[_Step] = []
-        self._is_over = False
+        self._is_entered = self._is_over = False
         self._block = TransactionBlock()
 
     def do(
@@ -175,7 +175,7 @@ class Transaction:
             An `Outcome` whose `value` is available after the commit.
 
         Raises:
-            UsageError: The operation cannot be added, or the transaction is not open.
+            UsageError: The operation cannot be added, or the transaction has ended.
         """
         if type(operation) is partial:
             return self.do(operation.func, *operation.args, *args, **(operation.keywords | options))
@@ -236,12 +236,19 @@ class Transaction:
     def _add(self, step: _Step) -> Outcome[Any]:
         if self._is_over:
             raise UsageError("this transaction has ended: create a new one")
+        if not self._is_entered:
+            warn(
+                "this transaction was never entered, so nothing will be written: write `with`, or "
+                "in async code write `async with`",
+                RuntimeWarning,
+            )
         self._steps.append(step)
         return step[0]
 
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:
             raise UsageError("this transaction was already entered: create a new one")
+        self._is_entered = True
         self._client.transactions.enter(self._block)
         return self
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering, instead
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
@@ -22,20 +23,26 @@ V = TypeVar("V")
 
 
 @instead({})
-class Kept(Generic[K]):
+class Kept(NeedsEntering, Generic[K]):
     """A named entry in a group or registry. `with` adds the entry, and removes it on exit."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[], K]) -> None:
         self._cluster = cluster
-        self._async = cluster.make(make)
+        self._entry = cluster.make(make)
+        self._entry._mark_used()  # noqa: SLF001 - this object warns in its place
         self._process = this_process()
+        self._warn_if_unused(repr(self), "nothing was added: write `with`, or call obtain()")
+
+    def _use(self) -> K:
+        self._mark_used()
+        return self._entry
 
     @property
     def name(self) -> str:
         """The name under which the entry is listed. A generated name is available after
         entering.
         """
-        return self._async.name
+        return self._use().name
 
     @property
     def is_listed(self) -> bool:
@@ -44,7 +51,7 @@ class Kept(Generic[K]):
         After session expiry it is false until the client has rejoined, which requires the name to
         be free. With a lease, it is false once the lease may have expired.
         """
-        return self._process is this_process() and self._async.is_listed
+        return self._process is this_process() and self._entry.is_listed
 
     def obtain(self) -> Self:
         """Add the entry without a `with` block. It stays until `leave()`, or until the client or
@@ -56,7 +63,7 @@ class Kept(Generic[K]):
         Returns:
             This object.
         """
-        self._cluster.run(self._async.obtain)
+        self._cluster.run(self._use().obtain)
         return self
 
     def leave(self, *, timeout: Duration | None = None) -> None:
@@ -68,10 +75,10 @@ class Kept(Generic[K]):
         Args:
             timeout: Seconds to wait for the response. The removal continues after a timeout.
         """
-        self._cluster.clean_up(lambda: self._async.leave(timeout=timeout))
+        self._cluster.clean_up(partial(self._use().leave, timeout=timeout))
 
     def __enter__(self) -> Self:
-        enter(self._cluster, self, self._async)
+        enter(self._cluster, self, self._use())
         return self
 
     @watched
@@ -82,10 +89,10 @@ class Kept(Generic[K]):
         trace: TracebackType | None,
     ) -> None:
         if self._process is this_process():  # a forked child must not remove its parent's entry
-            self._cluster.clean_up(lambda: self._async.__aexit__(None, None, None))
+            self._cluster.clean_up(lambda: self._entry.__aexit__(None, None, None))
 
     def __repr__(self) -> str:
-        return repr(self._async)
+        return repr(self._entry)
 
 
 class Membership(Kept[group.Membership[V]], Generic[V]):
@@ -100,7 +107,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         wanted = list(keys)
-        return self._cluster.run(lambda: self._async.share(wanted, **options))
+        return self._cluster.run(partial(self._use().share, wanted, **options))
 
     def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the published value. Watchers receive `Changed`.
@@ -109,7 +116,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
             value: The new value.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
-        self._cluster.run(lambda: self._async.update(value, timeout=timeout))
+        self._cluster.run(partial(self._use().update, value, timeout=timeout))
 
     def send(self, value: Any, to: str = "", **options: Unpack[WriteOptions]) -> int:
         """Send a message from this member. See `Group.send()`.
@@ -122,7 +129,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
         Returns:
             The number of members addressed.
         """
-        return self._cluster.run(lambda: self._async.send(value, to, **options))
+        return self._cluster.run(partial(self._use().send, value, to, **options))
 
     def messages(self, *, buffer: int | None = None) -> Watch[group.GroupMessage | Resync[None]]:
         """Receive the messages sent to this member from the time the watch is entered.
@@ -136,7 +143,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
             may have been missed, because of a slow reader, session expiry or a very large
             transaction.
         """
-        return Watch(self._cluster, lambda: self._async.messages(buffer=buffer))
+        return Watch(self._cluster, partial(self._use().messages, buffer=buffer))
 
 
 class Registration(Kept[registry.Registration]):
@@ -149,7 +156,7 @@ class Registration(Kept[registry.Registration]):
             value: The new value.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
-        self._cluster.run(lambda: self._async.update(value, timeout=timeout))
+        self._cluster.run(partial(self._use().update, value, timeout=timeout))
 
     def set_metadata(self, metadata: dict[str, Any], *, timeout: Duration | None = None) -> None:
         """Replace the instance's metadata. Watchers receive `Changed`.
@@ -158,7 +165,7 @@ class Registration(Kept[registry.Registration]):
             metadata: The new metadata.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
-        self._cluster.run(lambda: self._async.set_metadata(metadata, timeout=timeout))
+        self._cluster.run(partial(self._use().set_metadata, metadata, timeout=timeout))
 
     def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
         """Set the instance's health. Watchers receive `Changed`.
@@ -167,4 +174,4 @@ class Registration(Kept[registry.Registration]):
             is_healthy: Whether clients should use this instance.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
-        self._cluster.run(lambda: self._async.set_healthy(is_healthy, timeout=timeout))
+        self._cluster.run(partial(self._use().set_healthy, is_healthy, timeout=timeout))

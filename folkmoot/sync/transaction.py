@@ -76,7 +76,7 @@ class Transaction:
             An `Outcome` whose `value` is available after the commit.
 
         Raises:
-            UsageError: The operation cannot be added, or the transaction is not open.
+            UsageError: The operation cannot be added, or the transaction has ended.
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):

@@ -1,9 +1,11 @@
-"""The code that an error message recommends runs, and does what the user meant."""
+"""The code that an error or a warning recommends runs, and does what the user meant."""
 
 import ast
+import gc
 import inspect
 import re
 import textwrap
+import warnings
 
 import pytest
 
@@ -114,6 +116,7 @@ BUSY = "await semaphore.acquire()"
         ("Map", "await m.set(key, 1)", "m.setdefault(key, value)", 1),
         ("SortedMap", "", "m.setdefault(key, value)", 7),
         ("Map", "await m.set(key, 1)", "m.put_if_absent(key, value)", None),
+        ("Map", "await m.set(key, 1)", "m.set_if_absent(key, value)", None),
         ("Map", "await m.set(key, 1)", "m.incr(key)", 1),
         ("CounterMap", "await counts.add(key)", "counts.incr(key)", 2),
         ("List", "", "value in items", True),
@@ -192,12 +195,32 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
         ],
         *[
             (
-                f"{api}.open('memory://', session_timeout_s=15)",
+                f"{api}.open('memory://', {option}=15)",
                 "`config=folkmoot.ClientConfig.from_environment(session_timeout_s=...)`",
                 f"{api}.open('memory://', "
                 "config=folkmoot.ClientConfig.from_environment(session_timeout_s=15))",
             )
             for api in ["folkmoot", "folkmoot.sync"]
+            for option in ["session_timeout_s", "session_timeout"]
+        ],
+        (
+            "cluster.lock(name, 60)",
+            ".hold(ttl=60)",
+            "async with cluster.lock(name).hold(ttl=60): pass",
+        ),
+        ("cluster.map('m', 'json')", "codec='json'", "cluster.map('m', codec='json')"),
+        ("cluster.election('e', 'my-id')", "pass a class", "cluster.election('e', str)"),
+        *[
+            (
+                mistake,
+                "cluster.mutex(name, reentrant=True)",
+                "with folkmoot.sync.open('memory://') as c:\n"
+                " with c.mutex(name, reentrant=True), c.mutex(name, reentrant=True): pass",
+            )
+            for mistake in [
+                "cluster.lock(name, reentrant=True)",
+                "async with cluster.lock(name), cluster.lock(name): pass",
+            ]
         ],
         (
             "folkmoot.open('memory://').mutex(name)",
@@ -256,3 +279,88 @@ async def test_a_wrong_argument_of_mutex_names_the_public_class():
             cluster.mutex("x", timeout=5)
         assert await Program(cluster).follow(str(caught.value).split("`")[1]) is True
         cluster.mutex("resource").release()
+
+
+@pytest.mark.parametrize("guess", ["purge", "clear"])
+async def test_the_hint_for_emptying_a_queue_empties_it(program, guess):
+    await program.run(SETUPS["Queue"])
+    await program.run("for how in {'delay': 600}, *[{'key': 'k'}] * 2: await queue.put(1, **how)")
+    text = await program.error(f"queue.{guess}()")
+    await program.follow(text.partition(": write `")[2].removesuffix("`"))
+    await program.run("left = await queue.status()")
+    left = program.names["left"]
+    assert (left.ready, left.blocked, left.delayed) == (0, 0, 0)
+
+
+JOIN = "cluster.group('g').join(1, name='ann')"
+LEASED_JOIN = "cluster.group('g').join(1, name='ann', lease=lease)"
+REGISTER = "cluster.registry('r').register('api', 'a:1')"
+LEASED_REGISTER = "cluster.registry('r').register('api', 'a:1', lease=lease)"
+LOCKS = "cluster.locks('a', 'b')"
+CALLS = [JOIN, LEASED_JOIN, REGISTER, LEASED_REGISTER, LOCKS]
+
+
+async def warnings_of(program, code):
+    await program.run("lease = await cluster.lease(600)")
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        await program.run(code)
+        await program.run("await cluster.close()")
+        gc.collect(1)
+    return [one for one in caught if "never entered" in str(one.message)]
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        *CALLS,
+        "cluster.transaction().do(cluster.counter('n').add, 1)",
+        "cluster.transaction().require((1, 1))",
+    ],
+)
+async def test_a_call_without_with_warns_once_at_its_line(program, mistake):
+    [warning] = await warnings_of(program, mistake)
+    statement = "async with" if program.api is folkmoot else "with"
+    assert f"write `{statement}`" in str(warning.message)
+    assert (warning.category, warning.filename) == (RuntimeWarning, "hint")
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        *[f"async with {call}: pass" for call in CALLS],
+        *[f"await {call}.obtain()" for call in CALLS[:4]],
+        f"for grant in (await {LOCKS}.obtain()).values(): await grant.release()",
+        f"await {JOIN}.leave()",
+        f"await {LEASED_REGISTER}.leave()",
+        f"{LEASED_REGISTER}.name",
+        f"async with {LEASED_REGISTER}: await {LEASED_REGISTER}.set_healthy(False)",
+        f"async with {LEASED_JOIN}: await {LEASED_JOIN}.update(2)",
+        f"async with {LEASED_JOIN}: await {LEASED_JOIN}.send('hello')",
+        f"async with {LEASED_JOIN}, {LEASED_JOIN}.messages(): pass",
+        "async with cluster.transaction() as t: t.do(cluster.counter('n').add, 1)",
+    ],
+)
+async def test_a_correct_program_gets_no_warning(program, code):
+    assert await warnings_of(program, code) == []
+
+
+@pytest.mark.parametrize(
+    ("call", "use"),
+    [
+        (JOIN, "async with it: pass"),
+        (LOCKS, "async with it: pass"),
+        (LOCKS, "with it: pass"),
+        (LEASED_JOIN, "await it.update(2)"),
+        ("None", "cluster.locks()"),
+    ],
+)
+async def test_an_error_is_not_followed_by_a_warning(program, call, use):
+    program.names["raises"] = pytest.raises
+    code = f"it = {call}\nawait cluster.close()\nwith raises(folkmoot.FolkmootError):\n {use}"
+    assert await warnings_of(program, f"{code}\ndel it") == []
+
+
+async def test_hold_as_a_decorator_names_exclusive(program):
+    code = "try: cluster.lock('l').hold()(print)\nexcept TypeError: pass"
+    [warning] = await warnings_of(program, code)
+    assert "@cluster.exclusive(name)" in str(warning.message)

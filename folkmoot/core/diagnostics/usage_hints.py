@@ -28,6 +28,7 @@ import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextvars import ContextVar
+from operator import attrgetter
 from types import FunctionType
 from typing import Any, NoReturn, TypeVar
 
@@ -58,6 +59,8 @@ READER = {
     "get": "item = await anext(items)",
 }
 """Hints for streams that are entered with `async with` and then iterated."""
+AS_DECORATOR = "(to hold a lock during each call of a function, use `@cluster.exclusive(name)`)"
+"""Ends the "never entered" warning, which is also the result of `@lock.hold()`."""
 _OPTIONS = {
     "ex": "ttl",
     "px": "ttl",
@@ -181,6 +184,23 @@ def mark_as_async(function: Callable[..., T]) -> Callable[..., T]:
     return function
 
 
+class NeedsEntering:
+    """Base class of context managers that warn if they are garbage collected without any use."""
+
+    _on_collection: Callable[[], object] = int
+    """Either issues the warning or is `int`, a C function that has no effect."""
+    # This finalizer runs only C functions. In a `def __del__`, a signal handler could run, and
+    # Python would discard its exception.
+    __del__ = property(attrgetter("_on_collection"))
+
+    def _warn_if_unused(self, title: str, consequence: str) -> None:
+        text = f"{title} was never entered, so {consequence}"
+        self._on_collection = functools.partial(warnings.warn, text, RuntimeWarning)
+
+    def _mark_used(self) -> None:
+        self._on_collection = int
+
+
 def warn(text: str, category: type[Warning] = UserWarning) -> None:
     """Issue a warning that points to the nearest calling line outside Folkmoot."""
     frame, level = inspect.currentframe(), 1
@@ -275,6 +295,8 @@ def _refuse(statement: str, form: str) -> Callable[..., NoReturn]:
     def method(self: object, *args: object) -> NoReturn:
         if hasattr(self, "is_told"):
             self.is_told = True
+        if isinstance(self, NeedsEntering):
+            self._mark_used()
         raise UsageError(f"{self!r} does not support `{statement}`: write `{form}`")
 
     return method

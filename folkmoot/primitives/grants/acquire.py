@@ -210,11 +210,12 @@ class Acquisition:
             claim.decided.set_exception(claim.timeout_error())
 
 
-def reentry_error(title: str) -> UsageError:
+def reentry_error(title: str, type_name: str = "") -> UsageError:
     """Return the error for a request from inside the block that holds the same resource."""
+    mutex = ", or in the sync API use `cluster.mutex(name, reentrant=True)` for both"
     return UsageError(
         f"{title} is not reentrant: this code already holds or awaits it, and would wait for "
-        "itself. Leave the outer block first"
+        f"itself. Leave the outer block first{mutex if type_name == 'lock' else ''}"
     )
 
 
@@ -227,7 +228,7 @@ def _check_reentry(claim: Claim) -> None:
         # A lease that repeats its request gets the same grant, and does not wait for itself.
         is_repeated = claim.scope is not None and other.key == claim.key
         if other.state in GRANTED and not is_repeated and not client.is_overdue():
-            raise reentry_error(claim.title)
+            raise reentry_error(claim.title, claim.resource.type_name)
     for other in earlier:
         assert isinstance(other, Claim), f"{other!r} is not a claim"
         if other.scope is not None:
@@ -253,7 +254,7 @@ def _check_siblings(claim: Claim) -> None:
         return
     resource_id, me = claim.resource.resource_id, claim.requester[1]
     if any(one.resource.resource_id == resource_id for one in held_by_sibling(claim)):
-        raise reentry_error(claim.title)
+        raise reentry_error(claim.title, claim.resource.type_name)
     for sibling in claim.client.siblings:
         if sibling is claim.client or sibling.state is ConnectionState.CLOSED:
             continue

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import NO_TIMEOUT
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering, instead
 from folkmoot.core.errors import (
     Deadlock,
     FolkmootError,
@@ -72,7 +72,7 @@ class Grants(dict[str, G]):
 
 
 @instead({"with": "async with cluster.locks(...):"})
-class Locks:
+class Locks(NeedsEntering):
     """Several locks acquired together: `async with cluster.locks("a", "b") as held`."""
 
     def __init__(
@@ -91,6 +91,7 @@ class Locks:
         self._timeout = timeout
         self._ttl_ms, self._label = time_to_live(ttl), label
         self._stack: AsyncExitStack | None = None
+        self._warn_if_unused(repr(self), "nothing was locked: write `async with`, or call obtain()")
 
     @acquires
     async def obtain(self) -> Grants[Grant]:
@@ -103,6 +104,7 @@ class Locks:
             LockTimeout: The timeout expired. None of the locks is held.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
+        self._mark_used()
         client = self._client
         await client.stay()
         left = Deadline(self._timeout)

@@ -41,6 +41,7 @@ from cattrs.gen import make_mapping_unstructure_fn
 from cattrs.preconf.json import make_converter
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS
 from folkmoot.core.types import plain_scalar
 from folkmoot.primitives.values.interruption import SafeThread, uninterrupted
 from folkmoot.primitives.values.typed_fields import (
@@ -75,7 +76,9 @@ class Structure:
 
     def __init__(self, kind: Any, *, raw_bytes: bool) -> None:
         if isinstance(kind, str):
-            raise UsageError(f"type={kind!r} is not a type: did you mean codec={kind!r}?")
+            if kind in BUILT_IN_CODECS:
+                raise UsageError(f"type={kind!r} is not a type: did you mean codec={kind!r}?")
+            raise UsageError(f"type={kind!r} is not a type: pass a class such as str, or omit it")
         resolve_names(kind)
         self._kind = kind
         self._exact = isinstance(kind, type) and has_fields(kind)

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
-from operator import attrgetter
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from folkmoot.core.client.blocks import Statements
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import AS_DECORATOR, NeedsEntering, instead
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.base import grant_proxy as _held
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
@@ -43,16 +40,8 @@ G = TypeVar("G", bound=Grant)
 
 
 @instead({})
-class Guarded(Generic[G]):
+class Guarded(NeedsEntering, Generic[G]):
     """A single-use context manager that acquires a grant on entry, and releases it on exit."""
-
-    _on_collection: Callable[[], object] = int
-    """Called when this object is garbage collected. It warns that the object was never entered,
-    until `obtain()` replaces it with `int`, a C function that has no effect.
-    """
-    # This finalizer runs only C functions. In a `def __del__`, a signal handler could run, and
-    # Python would discard its exception.
-    __del__ = property(attrgetter("_on_collection"))
 
     def __init__(
         self,
@@ -68,8 +57,7 @@ class Guarded(Generic[G]):
         self._make: Callable[[], _guarded_grant.Guarded[Any]] | None = make
         self._title = title
         self._grant: G | None = None
-        text = f"{title} was never entered, so nothing was guarded: write `with`"
-        self._on_collection = partial(warnings.warn, text, RuntimeWarning)
+        self._warn_if_unused(title, f"nothing was guarded: write `with` {AS_DECORATOR}")
 
     def obtain(self) -> G:
         """Acquire the grant without entering a `with` block.
@@ -80,7 +68,8 @@ class Guarded(Generic[G]):
         Raises:
             UsageError: This object was already used.
         """
-        make, self._make, self._on_collection = self._make, None, int
+        self._mark_used()
+        make, self._make = self._make, None
         if make is None:
             raise UsageError(f"{self._title} was entered before: create a new one for each block")
         self._grant = obtain(self._cluster, self._kind, lambda: make().obtain(), self._request)
@@ -112,15 +101,17 @@ class Guarded(Generic[G]):
         return self._title
 
 
-class Locks:
+class Locks(NeedsEntering):
     """Several locks acquired together: `with cluster.locks("a", "b") as held`."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], locks.Locks]) -> None:
-        make(cluster.session().cluster)  # validate the arguments now, not on entry
+        checked = make(cluster.session().cluster)  # validate the arguments now, not on entry
+        checked._mark_used()  # noqa: SLF001
         self._cluster = cluster
         self._make = make
         self._grants = locks.Grants[Grant]()
         self._stack = ExitStack()
+        self._warn_if_unused(repr(checked), "nothing was locked: write `with`, or call obtain()")
 
     def obtain(self) -> locks.Grants[Grant]:
         """Acquire all the locks without entering a `with` block. Prefer `with`.
@@ -132,6 +123,7 @@ class Locks:
             LockTimeout: The timeout expired. None of the locks is held.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
+        self._mark_used()
         cluster, make = self._cluster, self._make
         return obtain_all(cluster, Grant, lambda: make(cluster.session().cluster).obtain())
 

@@ -210,9 +210,9 @@ def warn_of_blocking() -> None:
     """Warn if a blocking call would stall an application's asyncio or trio loop in this thread."""
     in_trio = "trio" in sys.modules and is_in_trio()
     in_asyncio = running_loop() is not None and not is_in_loop()
-    # Jupyter runs every cell inside an event loop. Cells run one at a time, so blocking is
-    # harmless.
-    if (in_trio or in_asyncio) and "ipykernel" not in sys.modules:
+    # Jupyter and marimo run every cell inside an event loop. Cells run one at a time, so blocking
+    # is harmless.
+    if (in_trio or in_asyncio) and sys.modules.keys().isdisjoint(("ipykernel", "marimo")):
         warn(
             "folkmoot.sync blocks the event loop that runs in this thread: use folkmoot.open() and "
             "await there, or call this in a thread (asyncio.to_thread, trio.to_thread)",

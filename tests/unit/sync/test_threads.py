@@ -289,6 +289,14 @@ def test_an_event_loop_that_is_blocked_is_told(backend: str) -> None:
         anyio.run(handler, backend=backend)
 
 
+@pytest.mark.parametrize("notebook", ["ipykernel", "marimo"])
+async def test_a_notebook_may_block_its_event_loop(notebook, monkeypatch, recwarn):
+    monkeypatch.setitem(sys.modules, notebook, ModuleType(notebook))
+    with folkmoot.sync.open("memory://") as cluster:
+        cluster.counter("n").get()
+    assert not recwarn.list
+
+
 def test_a_cluster_starts_with_its_first_use_and_says_when_it_is_closed() -> None:
     cluster = folkmoot.sync.open("memory://")
     counter = cluster.counter("n")
