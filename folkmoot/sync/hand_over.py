@@ -5,14 +5,12 @@ from __future__ import annotations
 from types import TracebackType
 
 from folkmoot.api import hand_over
-from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import run_later
 
 
-@instead({})
 class HandOver:
     """The context manager of `Cluster.hand_over()`.
 

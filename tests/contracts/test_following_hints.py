@@ -14,6 +14,7 @@ import folkmoot.sync
 from folkmoot.core.diagnostics.usage_hints import corrected
 
 pytestmark = [
+    pytest.mark.real_time,
     pytest.mark.parametrize("anyio_backend", ["asyncio"]),
     pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning"),
 ]
@@ -358,6 +359,12 @@ async def test_an_error_is_not_followed_by_a_warning(program, call, use):
     program.names["raises"] = pytest.raises
     code = f"it = {call}\nawait cluster.close()\nwith raises(folkmoot.FolkmootError):\n {use}"
     assert await warnings_of(program, f"{code}\ndel it") == []
+
+
+@pytest.mark.parametrize("program", ["async"], indirect=True)
+@pytest.mark.parametrize("call", [f"{JOIN}.obtain()", f"{JOIN}.leave()", f"{LOCKS}.obtain()"])
+async def test_a_call_that_never_starts_is_still_a_use(program, call):
+    assert await warnings_of(program, f"{call}.close()") == []
 
 
 async def test_hold_as_a_decorator_names_exclusive(program):

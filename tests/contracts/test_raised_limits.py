@@ -52,8 +52,8 @@ CALLS = [
 ]
 FACTORIES = [
     "c.map('r').watch(key=K)",
-    "c.group('r').join(V)",
-    "c.registry('r').register('s', 'a', {'v': V})",
+    "c.group('r').join(V).name is not None",
+    "c.registry('r').register('s', 'a', {'v': V}).name is not None",
     "c.election('r').campaign(value=V)",
 ]
 

@@ -121,6 +121,7 @@ THREADS = [
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning")
 @pytest.mark.filterwarnings("ignore:.*was never entered:RuntimeWarning")
+@pytest.mark.real_time
 async def test_threads_are_told_in_their_own_words() -> None:
     with folkmoot.sync.open("memory://") as cluster:
         answers = {slip: await told(slip, cluster) for slip, _ in THREADS}

@@ -30,12 +30,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextvars import ContextVar
 from operator import attrgetter
 from types import FunctionType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, cast
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.lazy_attrs import Deferred
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
 _RECORDED_LINE = ContextVar("folkmoot_line", default="")
@@ -199,6 +200,17 @@ class NeedsEntering:
 
     def _mark_used(self) -> None:
         self._on_collection = int
+
+
+def counts_as_use(method: F) -> F:
+    """Make the call of an async method a use, even if its task is cancelled before it starts."""
+
+    @functools.wraps(method)
+    def create(self: NeedsEntering, *args: object, **options: object) -> object:
+        self._mark_used()
+        return method(self, *args, **options)
+
+    return cast("F", mark_as_async(create))
 
 
 def warn(text: str, category: type[Warning] = UserWarning) -> None:

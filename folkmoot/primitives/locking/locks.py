@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import NO_TIMEOUT
-from folkmoot.core.diagnostics.usage_hints import NeedsEntering, instead
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering, counts_as_use, instead
 from folkmoot.core.errors import (
     Deadlock,
     FolkmootError,
@@ -93,6 +93,7 @@ class Locks(NeedsEntering):
         self._stack: AsyncExitStack | None = None
         self._warn_if_unused(repr(self), "nothing was locked: write `async with`, or call obtain()")
 
+    @counts_as_use
     @acquires
     async def obtain(self) -> Grants[Grant]:
         """Acquire all the locks without guarding a block. Prefer `async with`.
@@ -104,7 +105,6 @@ class Locks(NeedsEntering):
             LockTimeout: The timeout expired. None of the locks is held.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
-        self._mark_used()
         client = self._client
         await client.stay()
         left = Deadline(self._timeout)

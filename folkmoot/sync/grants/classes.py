@@ -22,7 +22,6 @@ from weakref import finalize, ref
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
-from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import NotHeld, UsageError
 from folkmoot.core.runtime.backend import running_loop
 from folkmoot.core.types import Duration
@@ -58,7 +57,6 @@ V = TypeVar("V")
 
 
 @internal("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use")
-@instead({})
 class Grant:
     """Ownership of a lock, permits, leadership or a job, with a fencing token.
 

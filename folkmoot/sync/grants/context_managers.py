@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from folkmoot.core.client.blocks import Statements
-from folkmoot.core.diagnostics.usage_hints import AS_DECORATOR, NeedsEntering, instead
+from folkmoot.core.diagnostics.usage_hints import AS_DECORATOR, NeedsEntering
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.base import grant_proxy as _held
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
@@ -39,7 +39,6 @@ E = TypeVar("E", bound=_held.Entered)
 G = TypeVar("G", bound=Grant)
 
 
-@instead({})
 class Guarded(NeedsEntering, Generic[G]):
     """A single-use context manager that acquires a grant on entry, and releases it on exit."""
 

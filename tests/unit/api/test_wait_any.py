@@ -75,21 +75,21 @@ def test_conditions_jobs_and_grants_can_be_waited_for_together() -> None:
 
 def test_wait_any_refuses_unsupported_arguments() -> None:
     async def program(cluster: folkmoot.Cluster) -> None:
-        lock = cluster.lock("a")
+        lock, both = cluster.lock("a"), cluster.locks("a", "b")
         for wrong, message in (
             ((), "nothing to wait for"),
             ((cluster.map("m"),), "only other primitives can be waited for"),
             ((cluster.barrier("b", parties=2).wait,), "only other primitives can be waited for"),
             ((lock.describe,), "Lock.acquire can be waited for"),
             ((anyio.sleep,), "or their methods: wait_any"),
-            ((cluster.locks("a", "b"),), "or their methods: wait_any"),
+            ((both,), "or their methods: wait_any"),
         ):
             with pytest.raises(folkmoot.UsageError, match=message):
                 await cluster.wait_any(*wrong)
         async with folkmoot.open() as other:
             with pytest.raises(folkmoot.UsageError, match="another cluster object"):
                 await cluster.wait_any(lock, other.lock("b"))
-        async with lock:
+        async with both:
             pass
         with pytest.raises(folkmoot.ResourceTypeError):
             await cluster.wait_any(cluster.semaphore("a", permits=2), lock)

@@ -24,8 +24,6 @@ FOR_THREADS = {
     folkmoot.sync.Map: {"as_dict"},
     folkmoot.sync.SortedMap: {"as_dict"},
     folkmoot.sync.CounterMap: {"as_dict"},
-    folkmoot.sync.Membership: {"name"},
-    folkmoot.sync.Registration: {"name"},
     folkmoot.sync.Watch: {"get", "revision"},  # a read with a timeout; an attribute of the other
     folkmoot.sync.StateChanges: {"get", "close"},
     folkmoot.sync.Messages: {"get"},

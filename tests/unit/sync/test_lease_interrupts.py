@@ -44,7 +44,7 @@ ACQUIRE = {
 )
 def test_ctrl_c_releases_only_its_own_grant(cluster, monkeypatch, how, where, is_repeated):
     lease, lock = cluster.lease(60), cluster.lock("x")
-    locks = cluster.locks("x", lease=lease)
+    locks = cluster.locks("x", lease=lease) if how == "locks" else None
     first = lock.acquire(lease=lease) if is_repeated else None
     interrupt_after(monkeypatch, *where)
     with pytest.raises(KeyboardInterrupt):

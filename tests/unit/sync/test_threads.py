@@ -290,6 +290,7 @@ def test_an_event_loop_that_is_blocked_is_told(backend: str) -> None:
 
 
 @pytest.mark.parametrize("notebook", ["ipykernel", "marimo"])
+@pytest.mark.real_time
 async def test_a_notebook_may_block_its_event_loop(notebook, monkeypatch, recwarn):
     monkeypatch.setitem(sys.modules, notebook, ModuleType(notebook))
     with folkmoot.sync.open("memory://") as cluster:

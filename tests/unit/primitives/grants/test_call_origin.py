@@ -114,6 +114,7 @@ async def test_acquire_behaves_like_any_coroutine_function(cluster):
         lock.acquire(blocking=False)
 
 
+@pytest.mark.real_time
 async def test_a_thread_without_a_loop_can_create_the_call(cluster):
     lock, loop = cluster.lock("l"), asyncio.get_running_loop()
     grant = await asyncio.to_thread(
