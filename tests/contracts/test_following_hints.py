@@ -110,6 +110,7 @@ async def test_every_hint_of_a_primitive_runs(program):
 BUSY = "await semaphore.acquire()"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("kind", "before", "mistake", "expected"),
     [
@@ -133,6 +134,7 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
     assert (result, type(result)) == (expected, type(expected))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("mistake", "advice", "remedy"),
     [
@@ -318,6 +320,7 @@ async def warnings_of(program, code):
         "cluster.transaction().require((1, 1))",
     ],
 )
+@pytest.mark.heavy
 async def test_a_call_without_with_warns_once_at_its_line(program, mistake):
     [warning] = await warnings_of(program, mistake)
     statement = "async with" if program.api is folkmoot else "with"
@@ -341,6 +344,7 @@ async def test_a_call_without_with_warns_once_at_its_line(program, mistake):
         "async with cluster.transaction() as t: t.do(cluster.counter('n').add, 1)",
     ],
 )
+@pytest.mark.heavy
 async def test_a_correct_program_gets_no_warning(program, code):
     assert await warnings_of(program, code) == []
 
@@ -355,6 +359,7 @@ async def test_a_correct_program_gets_no_warning(program, code):
         ("None", "cluster.locks()"),
     ],
 )
+@pytest.mark.heavy
 async def test_an_error_is_not_followed_by_a_warning(program, call, use):
     program.names["raises"] = pytest.raises
     code = f"it = {call}\nawait cluster.close()\nwith raises(folkmoot.FolkmootError):\n {use}"

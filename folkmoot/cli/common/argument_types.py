@@ -149,17 +149,11 @@ _ALIKE = (
     "validate check verify test",
 )
 """Groups of synonyms, used to suggest a command when the user types an unknown one."""
-_NESTED = {
-    "backup": "snapshot save",
-    "save": "snapshot save",
-    "restore": "snapshot restore",
-    "clear": "cancel",
-    "purge": "cancel",
-}
+_NESTED = {"backup": "snapshot save", "save": "snapshot save", "restore": "snapshot restore"}
 """Subcommands to suggest for an unknown word. They take precedence over `_ALIKE`, which would
-suggest `export` or `import`, although neither makes or restores a backup. The help of
-`queue cancel` explains how to empty a queue.
+suggest `export` or `import`, although neither makes or restores a backup.
 """
+_NESTED |= {"clear": "cancel", "purge": "cancel"}  # its help explains how to empty a queue
 
 
 def command_meant(word: str, commands: Collection[str]) -> str:

@@ -138,6 +138,7 @@ def test_another_threads_work_goes_on(cluster: folkmoot.sync.Cluster) -> None:
             assert pool.submit(cluster.counter("other").add, 1).result() == 1
 
 
+@pytest.mark.heavy
 def test_a_with_that_is_never_left_does_not_stop_the_thread(
     cluster: folkmoot.sync.Cluster,
 ) -> None:

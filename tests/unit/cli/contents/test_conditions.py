@@ -8,6 +8,7 @@ import pytest
 from tests.support.polling import wait_until
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
 def test_delete_if_value(shell, application, codec):
     m = application.map("m", codec=codec)

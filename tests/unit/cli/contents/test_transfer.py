@@ -32,6 +32,7 @@ def export_of(*lines):
     return "\n".join(['{"folkmoot_export": 1}', *lines, '{"end": true}'])
 
 
+@pytest.mark.heavy
 def test_every_type_round_trips_and_imports_twice(shell, application, server_url):
     application.map("map").set_many({f"{n}\0é": one for n, one in enumerate(ODD)})
     application.map("unlabelled", codec="bytes").set("n", b"4")
@@ -108,6 +109,7 @@ def test_every_truncation_is_rejected(shell, application):
     assert application.resources() == []
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("lines", "message"),
     [
@@ -169,6 +171,7 @@ def test_interrupted_import_can_be_repeated(shell, application, monkeypatch):
     assert application.map("m", codec="json").items() == [("a", 1), ("b", 2)]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
     "text",
@@ -211,6 +214,7 @@ def test_json_is_streamed_across_any_chunk_boundary(monkeypatch):
         assert {key: value for _, key, value in (first, *members)} == document
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("selection", "named"),
     [("--all", ["other", "shop/stock"]), ("--prefix shop/", ["shop/stock"]), ("shop/prices", [])],

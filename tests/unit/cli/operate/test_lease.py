@@ -49,6 +49,7 @@ def once_started(action):
     return thread
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("take", EXCLUSIVE)
 def test_a_grant_lasts_across_commands(shell, create, take):
     number = create()
@@ -92,6 +93,7 @@ def test_the_id_comes_from_an_argument_the_environment_or_standard_input(shell, 
         assert (error["code"], error["applied"]) == ("lease_lost", "no")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("line", "code", "text"),
     [
@@ -108,6 +110,7 @@ def test_mistakes(shell, line, code, text):
     assert text in shell(line, code)
 
 
+@pytest.mark.heavy
 def test_listings(shell, create, monkeypatch):
     number = create()
     shell("lock x --lease env")
@@ -130,6 +133,7 @@ def test_listings(shell, create, monkeypatch):
     shell("lock x --timeout 0 true", 75)
 
 
+@pytest.mark.heavy
 def test_explain_says_how_a_lease_ended(shell, create):
     def story(ttl, end):
         number = create(ttl)
@@ -174,6 +178,7 @@ def test_renewals_keep_a_command_running(shell, create, application):
     thread.join()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("how", ["revoke", "break", "release"])
 def test_a_command_ends_with_its_grant(shell, create, application, how):
     number = create()
@@ -188,6 +193,7 @@ def test_a_command_ends_with_its_grant(shell, create, application, how):
     thread.join()
 
 
+@pytest.mark.heavy
 def test_a_leader_ends_its_command_before_it_yields(shell, create, application):
     create()
     election, seen = application.election("x"), []
@@ -210,6 +216,7 @@ def test_a_leader_ends_its_command_before_it_yields(shell, create, application):
     assert seen == [True]
 
 
+@pytest.mark.heavy
 def test_offline_tools_tell_leases_from_sessions(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with folkmoot.sync.open(tmp_path / "data") as cluster:

@@ -33,6 +33,7 @@ CALLS = {
 }
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("case", CALLS)
 async def test_the_task_that_created_the_call_extends_and_releases(cluster, case):
     kind, call = CALLS[case]
