@@ -66,6 +66,7 @@ def test_every_row_is_tested():
     assert SECTION.count("\n| ") == len(CALLS) + 1
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("task", PROGRAMS)
 def test_python_call(task):
     template, expected = PROGRAMS[task]
