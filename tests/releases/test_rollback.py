@@ -149,6 +149,7 @@ async def test_shared_directory(release, old, new, tmp_path):
         async with old.deployed(url, "after"):
             assert (await query(layout)).version == version
 
+    await new.run("log verify data")  # a rollback must not look like a shortened log
     await old.run(f"snapshot restore new.fm --embedded --data-dir by-old --machine {MACHINE}")
     await new.run(f"snapshot restore new.fm --embedded --data-dir by-new --machine {MACHINE}")
     for one, directory in (new, "by-new"), (old, "by-new"), (old, "by-old"):
