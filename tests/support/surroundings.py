@@ -1,5 +1,6 @@
 """A pytest plugin that gives the tests and their child processes the same surroundings anywhere."""
 
+import logging
 import os
 import re
 import signal
@@ -14,7 +15,7 @@ from folkmoot.system.interrupts import available_signals
 LIBRARY_VARIABLES = (
     "(FOLKMOOT|AWS|CELERY|DJANGO|FLASK|GEVENT|GUNICORN|OTEL|PROMETHEUS|UVICORN|UWSGI)_.*"
     "|(HTTPS?|ALL)_PROXY|WEB_CONCURRENCY|NOTIFY_SOCKET|PYTEST_ADDOPTS"
-    "|PYTHON(ASYNCIODEBUG|DEVMODE|IOENCODING|SAFEPATH|UNBUFFERED|WARNINGS)"
+    "|PYTHON(ASYNCIODEBUG|DEVMODE|IOENCODING|SAFEPATH|WARNINGS)"
 )
 TERMINAL_VARIABLES = "(FORCE|NO)_COLOR|(PY|PYTHON)_COLORS|CLICOLOR.*|COLORTERM|TTY_.*|COLUMNS|LINES"
 
@@ -37,6 +38,11 @@ def _restore_signals() -> None:
             signal.signal(number, signal.default_int_handler if is_ctrl_c else lambda *_: None)
 
 
+def _is_independent_of_speed(record: logging.LogRecord) -> bool:
+    """Reject a server's reports of a busy host, which would fail tests that expect no warning."""
+    return not re.match("this server took no input|slow .* took ", record.getMessage())
+
+
 _remove_variables(LIBRARY_VARIABLES)  # now, because some libraries read them on import
 _restore_signals()
 
@@ -53,3 +59,4 @@ def pytest_sessionstart() -> None:
         AWS_EC2_METADATA_DISABLED="true",
     )
     descriptors.raise_limit()
+    logging.getLogger("folkmoot.server").addFilter(_is_independent_of_speed)

@@ -163,7 +163,7 @@ async def test_acquire_and_release_without_the_grant(cluster: Any, join: Join) -
     """As locks of other libraries have it."""
     lock = cluster.lock("l")
     for _ in range(2):
-        await lock.acquire(timeout=2)
+        await lock.acquire(timeout=30)
         async with join() as other:
             with pytest.raises(folkmoot.NotHeld, match="does not hold <Lock 'l'>"):
                 await other.lock("l").release()

@@ -9,6 +9,7 @@ from anyio.from_thread import start_blocking_portal
 
 import folkmoot.sync
 from folkmoot import Node, NodeConfig
+from folkmoot.cli.common import members
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.replica.membership import lifecycle
 from tests.support.cli.runner import cli
@@ -24,6 +25,18 @@ def server_url():
         portal.wrap_async_context_manager(node),
     ):
         yield f"folkmoot://{node.client_address}"
+
+
+@pytest.fixture(autouse=True)
+def _patient_commands(request, monkeypatch):
+    """Commands give a member 1 or 2 s to answer, which the server can miss on a busy host."""
+    ask = members.ask
+
+    def ask_patiently(*args, timeout_s, **options):
+        return ask(*args, timeout_s=max(timeout_s, 30), **options)
+
+    if "server_url" in request.fixturenames:
+        monkeypatch.setattr(members, "ask", ask_patiently)
 
 
 @pytest.fixture

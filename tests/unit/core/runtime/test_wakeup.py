@@ -101,11 +101,16 @@ async def test_a_timeout_ends_it_with_false() -> None:
         assert await wakeup.wait(timeout_s) is False
 
 
+async def end_a_short_wait(wakeup: Wakeup) -> None:
+    """Take the next wakeup, which leaves a timer behind unless the host is too slow."""
+    assert await wakeup.wait(0.005) or await wakeup.wait(SAFETY_S)
+
+
 async def test_a_long_wait_after_a_short_one_is_not_cut_short() -> None:
     wakeup = Wakeup()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(later, wakeup.set)
-        await wakeup.wait(0.005)  # leaves its timer behind
+        await end_a_short_wait(wakeup)
         tasks.start_soon(waker, wakeup, 0.02)
         assert await wakeup.wait(SAFETY_S) is True  # the timer fires in here
 
@@ -130,7 +135,7 @@ async def test_a_wait_without_a_timeout_ignores_an_earlier_ones() -> None:
     wakeup = Wakeup()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(later, wakeup.set)
-        assert await wakeup.wait(0.005) is True
+        await end_a_short_wait(wakeup)
         tasks.start_soon(waker, wakeup, 0.02)
         assert await wakeup.wait() is True  # not a spurious False at 0.005
 

@@ -24,7 +24,10 @@ def simulated(body: Callable[[folkmoot.Cluster], Awaitable[None]]) -> Callable[[
         async with folkmoot.open() as cluster:
             await body(cluster)
 
-    return lambda: simulate(main, seed=1)
+    def test() -> None:
+        simulate(main, seed=1)
+
+    return test
 
 
 @attrs.frozen
