@@ -38,6 +38,7 @@ def issue():
         return held.token, cluster.id_generator("orders").block(100)
 
 
+@pytest.mark.heavy
 @both_commands
 def test_a_second_restore_issues_higher_tokens_and_ids(line):
     cli(RESTORE)
@@ -49,6 +50,7 @@ def test_a_second_restore_issues_higher_tokens_and_ids(line):
     assert ids[0] > old_ids[-1]
 
 
+@pytest.mark.heavy
 @both_commands
 @pytest.mark.parametrize("after", [1, 7000])
 def test_the_whole_bump_is_added_to_the_greater_index(line, after, saved_index):
@@ -57,12 +59,14 @@ def test_the_whole_bump_is_added_to_the_greater_index(line, after, saved_index):
     assert ("--after has no effect" in done.err) == (after == 1)
 
 
+@pytest.mark.heavy
 @both_commands
 @pytest.mark.parametrize("option", ["", "--bump 5", "--after data"])
 def test_the_risk_is_stated_without_after_or_bump(line, option):
     assert ("same IDs again" in cli(f"{line} {option}").err) == (not option)
 
 
+@pytest.mark.heavy
 def test_the_other_members_get_the_same_index_from_the_printed_options():
     cli(RESTORE)
     line = "snapshot restore backup --member 1=a:1,a:2 --member 2=b:1,b:2"
@@ -72,6 +76,7 @@ def test_the_other_members_get_the_same_index_from_the_printed_options():
     assert inspect("one")["compaction_index"] == inspect("two")["compaction_index"] == wanted
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("pattern", ["MANIFEST", "log/*", "prefix/*"])
 def test_after_accepts_a_damaged_directory(pattern):
     cli(RESTORE)
@@ -81,6 +86,7 @@ def test_after_accepts_a_damaged_directory(pattern):
     assert inspect("new")["compaction_index"] > 2_000_000_000
 
 
+@pytest.mark.heavy
 def test_after_finds_a_directory_that_was_moved_into_an_earlier_one():
     cli(RESTORE)
     shutil.move("new", "data")
@@ -88,6 +94,7 @@ def test_after_finds_a_directory_that_was_moved_into_an_earlier_one():
     assert inspect("new")["compaction_index"] > 2_000_000_000
 
 
+@pytest.mark.heavy
 def test_a_wrong_after_creates_nothing():
     Path("7").mkdir()
     problems = {
@@ -107,6 +114,7 @@ def test_a_wrong_after_creates_nothing():
     assert not Path("new").exists()
 
 
+@pytest.mark.heavy
 @both_commands
 def test_work_that_can_repeat_is_named(line):
     with folkmoot.sync.open("./data") as cluster:
@@ -135,6 +143,7 @@ def test_work_that_can_repeat_is_named(line):
     assert all(repr(name) in warnings for (name,) in work.values())
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("limit", "needed", "refused"),
     [
@@ -159,6 +168,7 @@ def test_a_limit_that_the_data_exceeds_is_named(limit, needed, refused):
     assert "limits." not in cli(f"{RESTORE}-2 --set limits.{limit}={needed}").err
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("change", ["nothing", "directory", "address"])
 def test_the_printed_start_command_keeps_the_configuration_file(change, tmp_path):
     *members, spare = plan(3, 0)

@@ -63,6 +63,7 @@ def fail_syncs(monkeypatch, code):
 
 @each_failure
 @pytest.mark.parametrize("owner", ["cluster", "node"])
+@pytest.mark.heavy
 async def test_closing_keeps_an_outcome_unknown(tmp_path, monkeypatch, owner, code, kind):
     async def pay(counter):
         await counter.add(1)
