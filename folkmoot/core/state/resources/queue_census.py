@@ -96,6 +96,8 @@ def _blocked_ms(figures: Mapping[str, Any], by_delay_ms: int | None) -> int | No
     A job is held up by an earlier job with the same key, or by running jobs that occupy the
     workers.
     """
+    if not figures["running"]:
+        return by_delay_ms
     ready_ms: int | None = figures["oldest_ready_ms"]
     running_ms: int | None = figures["oldest_running_ms"]
     if ready_ms is not None and running_ms is not None:

@@ -1,5 +1,7 @@
 """An operator finds a stuck job and revokes it, and hears of deleted dead letters."""
 
+from contextlib import nullcontext
+
 import anyio
 import pytest
 
@@ -148,7 +150,8 @@ def test_dropped_letters_are_counted_and_logged_once(level, monkeypatch, caplog)
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("cause", ["delay", "retry"])
-def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause):
+@pytest.mark.parametrize("is_running", [True, False])
+def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause, is_running):
     async def program(cluster):
         async def warnings():
             found = await diagnose_queues(cluster.client.admin)
@@ -163,7 +166,7 @@ def test_doctor_finds_a_delayed_job_that_blocks_its_key_behind_a_backlog(cause):
         if cause == "retry":
             await (await queue.obtain()).fail(delay=999)
         await anyio.sleep(61)
-        async with queue.take():
+        async with queue.take() if is_running else nullcontext():
             assert await warnings() == [
                 "queue 'q': ready jobs have waited up to 61 s behind a job with their key"
             ]
