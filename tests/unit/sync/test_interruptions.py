@@ -315,6 +315,22 @@ def test_an_interrupted_exit_leaves_the_other_parties_of_a_double_barrier_inside
     assert min(barrier.describe().inside for _ in range(5)) == 1
 
 
+def test_an_exit_that_its_cleanup_overtakes_leaves_the_other_parties_inside(cluster):
+    """After a second interrupt, the exit is not cancelled, and can run after the cleanup."""
+
+    async def overtake(barrier):
+        for _ in range(2):
+            await barrier._abandon_party(party)
+        await barrier.__aexit__(KeyboardInterrupt, KeyboardInterrupt(), None)
+
+    barrier = cluster.double_barrier("b", parties=2)
+    other = started(barrier.enter)
+    party = thread.run(barrier._async._enter_party)
+    other.result(WITHIN_S)
+    thread.run(partial(overtake, barrier._async))
+    assert barrier.describe().inside == 1
+
+
 @pytest.mark.slow
 def test_a_handover_ends_or_never_begins_wherever_a_signal_strikes(tmp_path):
     with folkmoot.sync.open(url := f"shared://{tmp_path}/data") as successor:
