@@ -18,7 +18,7 @@ import attrs
 from tests.search.planted import planted
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, Outcome, simulate
-from tests.search.sim.trace import APPLIED, SLOW_SERVER, SOMETIMES
+from tests.search.sim.trace import APPLIED, REFUSED_CLIENT, SLOW_SERVER, SOMETIMES
 from tests.support.processes import run_python
 
 LONG_RUN = 300
@@ -168,6 +168,7 @@ class Tally:
             '"sometimes" counters hit': f"{len(SOMETIMES) - len(self.never)} of {len(SOMETIMES)}",
             **{name: f"in {self.applied[name]:,} of {self.seeds:,} seeds" for name in APPLIED},
             SLOW_SERVER: f"{self.counts[SLOW_SERVER]:,} times",
+            REFUSED_CLIENT: f"{self.counts[REFUSED_CLIENT]:,} times",
             "seeds a second": f"{self.seeds / elapsed_s:.2f} with `JOBS={jobs}`",
             "CPU time a seed": f"{self.cpu_s / max(self.seeds, 1):.2f} s",
             "for each CPU second": ", ".join(

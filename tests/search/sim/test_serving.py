@@ -27,7 +27,8 @@ from tests.search.sim.serving import (
     vanish,
     vanishes,
 )
-from tests.search.sim.simulation import Simulation, simulate
+from tests.search.sim.simulation import Failure, Simulation, simulate
+from tests.search.sim.tenants import TENANTS
 from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.every_run
@@ -206,3 +207,27 @@ def test_a_client_may_wait_longer_for_a_silent_server_that_was_recently_slow():
         seed=1, nodes=1, clients=1, duration_s=10.0, work_rate=20.0, session_timeout_s=6.0
     )
     assert simulate(options, script).counts["ServedSoon waited for a slow server"]
+
+
+@pytest.mark.parametrize(("pause_s", "is_allowed"), [(20.0, True), (300.0, False)])
+def test_a_client_that_a_quota_refuses_may_pause_as_documented(monkeypatch, pause_s, is_allowed):
+    def script(world):
+        def set_quota(sessions):
+            world.clients[0].application._change("set_quota", TENANTS[0], {"sessions": sessions})
+            world.clients[0].wake()
+
+        def restart():
+            world.clients[1].crash()  # its session still counts
+            world.start_client(1)
+
+        world.scheduler.at(1.0, set_quota, 2)
+        world.scheduler.at(2.0, restart)
+
+    monkeypatch.setattr("folkmoot.core.session.refusal.slower", lambda _: pause_s)
+    options = Options(seed=1, nodes=1, clients=1, duration_s=40.0, work_rate=1.0, policy_rate=1e-9)
+    options = attrs.evolve(options, session_timeout_s=4.0)
+    if is_allowed:
+        assert simulate(options, script).counts["ServedSoon waited for a refused client"]
+    else:
+        with pytest.raises(Failure, match="ServedSoon"):
+            simulate(options, script)

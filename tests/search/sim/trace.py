@@ -203,6 +203,7 @@ WITH_LEASES = (
 )
 """Additional coverage counters for runs with leases."""
 SLOW_SERVER = "ServedSoon waited for a slow server"
+REFUSED_CLIENT = "ServedSoon waited for a refused client"
 """Counts the turns in which a client got more time, because its server was recently slow."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
 """Counters of how often each availability check reached a verdict, instead of being skipped. A
@@ -213,7 +214,7 @@ campaign of many seeds fails unless each is nonzero in at least half of its clus
 class Trace:
     def __init__(self, scheduler: Scheduler) -> None:
         self.counts: dict[str, int] = dict.fromkeys(
-            (*SOMETIMES, *WITH_LEASES, *APPLIED, SLOW_SERVER), 0
+            (*SOMETIMES, *WITH_LEASES, *APPLIED, SLOW_SERVER, REFUSED_CLIENT), 0
         )
         self._scheduler = scheduler
         self._hash = hashlib.sha256()

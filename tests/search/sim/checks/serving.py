@@ -13,7 +13,7 @@ import attrs
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.types import ConnectionState
 from tests.search.sim.checks import Checker, Step
-from tests.search.sim.trace import SLOW_SERVER
+from tests.search.sim.trace import REFUSED_CLIENT, SLOW_SERVER
 
 if TYPE_CHECKING:
     from tests.search.sim.client import SimClient
@@ -31,6 +31,8 @@ DELAY_MAX_S = 0.06
 """The largest added one-way delay under which clients must still be served. The product's timeouts
 cover round trips of 120 ms, so a longer delay counts as an ongoing fault.
 """
+PAUSE_MAX_S = 30.0
+"""The longest documented pause of a client that a quota has refused a session."""
 LAG_MAX = 20
 DISTURBANCES = ("links broken", "connections silenced", "clock changes", "clients paused", "pauses")
 COMMIT_S = 3.5
@@ -67,6 +69,8 @@ class ServedSoon(Checker):
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
     _over_quota: set[SimClient] = attrs.field(factory=set)
+    _pauses: dict[SimClient, tuple[float, float]] = attrs.field(factory=dict)
+    """Client -> the start and end of its latest pause after a refusal."""
     _servers: dict[SimClient, str] = attrs.field(factory=dict)
     """Client -> its server's address, if the client was connected at its last turn."""
 
@@ -100,6 +104,7 @@ class ServedSoon(Checker):
             self._over_quota.add(client)
         if served:
             self._allow_for_slow_server(client, now)
+        self._note_pause(client)
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
@@ -110,7 +115,13 @@ class ServedSoon(Checker):
             # Allow one more session timeout. The client exceeded its rate quota, or the session
             # from before its restart counts against its session quota until that one expires.
             waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
-            if waited_s < limit_s + options.session_timeout_s:
+            overdue_s = waited_s - limit_s - options.session_timeout_s
+            if overdue_s < 0:
+                return
+            # It may also finish a pause that began before it was overdue, and then connect.
+            began_at, ends_at = self._pauses.get(client, (now, now))
+            if began_at < now - overdue_s and now < ends_at + limit_s:
+                world.trace.count(REFUSED_CLIENT)
                 return
         if not any(self._serves(one, leader, client) for one in world.members.values()):
             return
@@ -121,6 +132,12 @@ class ServedSoon(Checker):
                 f"{client.name} is {client.core.state.value} after {quiet_s:.2f} quiet seconds: "
                 f"{client.core.connector.describe()}"
             )
+
+    def _note_pause(self, client: SimClient) -> None:
+        refusal, true = client.core.connector.refusal, client.clock.true
+        if refusal.error is not None:
+            ends_at = min(refusal._ends_at, refusal._began_at + PAUSE_MAX_S)
+            self._pauses[client] = true(refusal._began_at), true(ends_at)
 
     def _allow_for_slow_server(self, client: SimClient, now: float) -> None:
         """Stop the client's clock while it tolerates twice its server's slowest recent reply."""
