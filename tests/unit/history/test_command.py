@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -24,6 +26,9 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
         done = cli(["check", "h", *args], code=None)
         return done.code, done.out
 
+    # The CPU clock may not tick during so short a check.
+    clock = SimpleNamespace(process_time=count(step=1e-6).__next__)
+    monkeypatch.setattr("folkmoot.history.checking.time", clock)
     monkeypatch.chdir(tmp_path)
     return run
 
