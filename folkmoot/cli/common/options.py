@@ -56,7 +56,7 @@ class Options:
         Commands update this after each write, so that a later failure, even in printing the result,
         is not reported as if nothing had changed.
         """
-        self.deferred_warnings: list[str] = []
+        self._warnings: list[str] = []
         self._output: Output | None = None
         self._output_file: IO[str] | None = None
 
@@ -130,7 +130,11 @@ class Options:
         """Print a notice of lost data. --json defers it, because an error must be printed alone."""
         self.notice(text)
         if self.json:
-            self.deferred_warnings.append(f"folkmoot: {typed(text)}\n")
+            self._warnings.append(f"folkmoot: {typed(text)}\n")
+
+    def flush_warnings(self) -> None:
+        """Print the warnings that --json has deferred."""
+        sys.stderr.writelines(self._warnings)
 
     def command(self, *words: str) -> str:
         """Return a command to suggest, which uses the same cluster and settings as this one."""
