@@ -32,6 +32,7 @@ from tests.search.sim.checks.catalogue import CAUSES, CHECKERS
 from tests.search.sim.checks.consensus import StateMachineSafety
 from tests.search.sim.checks.leases import LeasesLast
 from tests.search.sim.checks.ledger import Ledger
+from tests.search.sim.checks.serving import ServedSoon
 from tests.search.sim.checks.sessions import ExactlyOnce
 from tests.search.sim.client import SimClient
 from tests.search.sim.fragile import Fragile
@@ -48,7 +49,7 @@ from tests.search.sim.scheduler import Clock, Scheduler
 from tests.search.sim.small_disks import DiskWorkload
 from tests.search.sim.strangers import Strangers
 from tests.search.sim.tenants import TENANTS
-from tests.search.sim.trace import Trace
+from tests.search.sim.trace import REFUSED_CLIENT, Trace
 from tests.support.storage.nonces import watched_nonces
 
 if TYPE_CHECKING:
@@ -333,7 +334,7 @@ class Simulation:
         for client in self.clients.values():
             client.application.probe()
         patience_s = REST_TIMEOUTS * timeout_s + 2 * self.options.session_timeout_s
-        self._within(patience_s, self._calls_ended, "calls have not ended")
+        self._demand_calls_ended(patience_s)
         last = [member.raft.last_index for member in self.members.values()]
         catch_up_s = (max(last) - min(last)) * ENTRY_S
         patience_s = REST_TIMEOUTS * timeout_s
@@ -344,6 +345,18 @@ class Simulation:
             self.checks.settled(member)
         if self.options.compacts:
             self._compact_everything()
+
+    def _demand_calls_ended(self, patience_s: float) -> None:
+        """Require all calls to end. A refused client's time starts again after its pause, once."""
+        began = self.scheduler.now
+        if self._calls_ended() or self.scheduler.run(began + patience_s, self._calls_ended):
+            return
+        if (paused_s := self.checker(ServedSoon).paused_until() - began) > 0:
+            self.trace.count(REFUSED_CLIENT)
+            patience_s += paused_s
+        if not self.scheduler.run(began + patience_s, self._calls_ended):
+            text = f"calls have not ended {patience_s:g} s after healing"
+            raise Violation(f"Liveness: {text}\n{self.state()}")
 
     def _demand_in_sync(self, patience_s: float, timeout_s: float) -> None:
         """Require all servers to reach the same applied index.

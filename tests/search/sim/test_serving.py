@@ -209,8 +209,11 @@ def test_a_client_may_wait_longer_for_a_silent_server_that_was_recently_slow():
     assert simulate(options, script).counts["ServedSoon waited for a slow server"]
 
 
+@pytest.mark.parametrize("duration_s", [3.0, 40.0])
 @pytest.mark.parametrize(("pause_s", "is_allowed"), [(20.0, True), (300.0, False)])
-def test_a_client_that_a_quota_refuses_may_pause_as_documented(monkeypatch, pause_s, is_allowed):
+def test_a_client_that_a_quota_refuses_may_pause_as_documented(
+    monkeypatch, pause_s, is_allowed, duration_s
+):
     def script(world):
         def set_quota(sessions):
             world.clients[0].application._change("set_quota", TENANTS[0], {"sessions": sessions})
@@ -224,8 +227,8 @@ def test_a_client_that_a_quota_refuses_may_pause_as_documented(monkeypatch, paus
         world.scheduler.at(2.0, restart)
 
     monkeypatch.setattr("folkmoot.core.session.refusal.slower", lambda _: pause_s)
-    options = Options(seed=1, nodes=1, clients=1, duration_s=40.0, work_rate=1.0, policy_rate=1e-9)
-    options = attrs.evolve(options, session_timeout_s=4.0)
+    options = Options(seed=1, nodes=1, clients=1, work_rate=1.0, policy_rate=1e-9)
+    options = attrs.evolve(options, duration_s=duration_s, session_timeout_s=4.0)
     if is_allowed:
         assert simulate(options, script).counts["ServedSoon waited for a refused client"]
     else:

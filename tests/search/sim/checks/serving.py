@@ -69,6 +69,7 @@ class ServedSoon(Checker):
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
     _over_quota: set[SimClient] = attrs.field(factory=set)
+    _refused: set[SimClient] = attrs.field(factory=set)
     _pauses: dict[SimClient, tuple[float, float]] = attrs.field(factory=dict)
     """Client -> the start and end of its latest pause after a refusal."""
     _servers: dict[SimClient, str] = attrs.field(factory=dict)
@@ -83,6 +84,7 @@ class ServedSoon(Checker):
 
     def client_turned(self, client: SimClient) -> None:
         world, options = self.world, self.world.options
+        self._note_pause(client)
         if not world.is_healing and (options.tail or options.datagrams or not options.uses_leases):
             # These runs delay or lose frames, or have large clock drift, throughout the fault
             # phase. Availability is required only after that phase.
@@ -104,7 +106,6 @@ class ServedSoon(Checker):
             self._over_quota.add(client)
         if served:
             self._allow_for_slow_server(client, now)
-        self._note_pause(client)
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
@@ -133,11 +134,21 @@ class ServedSoon(Checker):
                 f"{client.core.connector.describe()}"
             )
 
+    def paused_until(self) -> float:
+        """Return when the latest pause of a client with unfinished calls ends or ended, or 0."""
+        busy = [one for one in self.world.clients.values() if not one.application.is_idle]
+        return max((self._pauses[one][1] for one in busy if one in self._pauses), default=0.0)
+
     def _note_pause(self, client: SimClient) -> None:
         refusal, true = client.core.connector.refusal, client.clock.true
         if refusal.error is not None:
             ends_at = min(refusal._ends_at, refusal._began_at + PAUSE_MAX_S)
             self._pauses[client] = true(refusal._began_at), true(ends_at)
+            self._refused.add(client)
+        elif client.core.bound and client in self._refused:
+            # It has a session again. Its backlog can exceed a rate quota before it is CONNECTED.
+            self._refused.remove(client)
+            self._served_at[client] = self.world.scheduler.now
 
     def _allow_for_slow_server(self, client: SimClient, now: float) -> None:
         """Stop the client's clock while it tolerates twice its server's slowest recent reply."""
