@@ -65,6 +65,8 @@ jobs:
     name: Long suite, quarter ${{ matrix.shard }}
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    env:
+      PYTHONUNBUFFERED: "1"
     strategy:
       fail-fast: false
       matrix:

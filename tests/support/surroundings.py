@@ -4,6 +4,7 @@ import logging
 import os
 import re
 import signal
+import sys
 import sysconfig
 
 import pytest
@@ -58,5 +59,6 @@ def pytest_sessionstart() -> None:
         AWS_SHARED_CREDENTIALS_FILE=os.devnull,
         AWS_EC2_METADATA_DISABLED="true",
     )
-    descriptors.raise_limit()
+    if not hasattr(sys, "emulated"):  # the emulation of macOS tests its low limit on purpose
+        descriptors.raise_limit()
     logging.getLogger("folkmoot.server").addFilter(_is_independent_of_speed)

@@ -13,7 +13,6 @@ import anyio.lowlevel
 import anyio.to_thread
 import pytest
 from anyio.pytest_plugin import get_runner
-from trio.testing import MockClock
 
 import folkmoot
 from folkmoot.testing.virtual_time import VirtualLoop
@@ -77,6 +76,8 @@ def _virtual_clock(request: pytest.FixtureRequest) -> Iterator[None]:
         return
     backend = request.getfixturevalue("anyio_backend_name")
     if backend == "trio":
+        from trio.testing import MockClock  # only now, as trio does not work under Wine
+
         clock = MockClock(autojump_threshold=0)
         now, options = clock.current_time, {"clock": clock}
     else:
