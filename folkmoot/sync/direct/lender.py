@@ -24,6 +24,12 @@ UNUSED_LOANS_MAX = 3
 """The event loop backs off from lending a socket to calling threads once none has used it during
 this many of the loop's sleeps in a row.
 """
+UNRELATED_SLEEP_WEIGHT = 0.25
+"""How much one of those sleeps counts if the loop had woken for something other than this session.
+
+At full weight, sessions with alternating calls, such as a mutex's and the main one, would keep each
+other backed off. At zero, a busy loop would keep lending a socket that nobody uses.
+"""
 PAUSE_CALLS_MAX = 255
 """The longest backoff: how many calls go through the event loop before calling threads again ask to
 use the socket themselves.
@@ -45,7 +51,9 @@ class Lane:
         self._lender = lender
         self._client = client
         self._socket: Socket | None = None
-        self._loans_left = 0
+        self._loans_left = 0.0
+        self._turned_at = 0.0
+        """When the client had last run in the event loop, as of the previous loan."""
         self._pause = self._pause_left = 0
 
     def want(self) -> None:
@@ -56,7 +64,9 @@ class Lane:
         if self._pause_left > 0:
             self._pause_left -= 1
         elif self not in self._lender.wanted:
-            self._loans_left = UNUSED_LOANS_MAX
+            # This call still wakes the loop, which must not use up the other sessions' loans.
+            for lane in (self, *self._lender.wanted):
+                lane._loans_left = UNUSED_LOANS_MAX
             self._lender.wanted.add(self)
 
     def back_off(self) -> None:
@@ -113,11 +123,12 @@ class Lane:
             loan.end()
         except Exception as error:  # noqa: BLE001 - a bug, which the client's own task raises
             client._failure = error
+        has_run, self._turned_at = client._turned_at != self._turned_at, client._turned_at
         if loan.was_adopted:
             self.back_off()
         elif loan.progress is loan.session.start:
-            self._loans_left -= 1
-            if self._loans_left == 0:
+            self._loans_left -= 1 if has_run else UNRELATED_SLEEP_WEIGHT
+            if self._loans_left <= 0:
                 self.back_off()
         else:
             self._loans_left, self._pause = UNUSED_LOANS_MAX, self._pause // 2

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import gc
+import selectors
 import subprocess
 import sys
 import threading
@@ -257,6 +259,70 @@ def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -
     for _ in range(300):
         values.set("key", bytes(OPERATION_BYTES_MAX))
     assert len(loans) < 100
+
+
+def test_rare_direct_calls_do_not_keep_a_busy_session_lent(cluster, monkeypatch) -> None:
+    loans, take_back = [], lender.Lane.take_back
+    monkeypatch.setattr(lender.Lane, "take_back", lambda lane: loans.append(take_back(lane)))
+    values = cluster.map("listed")
+    for _ in range(50):
+        values.get("key")
+        for _ in range(8):
+            values.keys()
+    assert len(loans) < 250
+
+
+@pytest.mark.parametrize(("pause", "loans"), [(0, lender.UNUSED_LOANS_MAX), (1, 1)])
+def test_only_a_new_attempt_renews_the_loans_of_other_sessions(pause, loans) -> None:
+    with selectors.DefaultSelector() as selector:
+        shared = lender.Lender(selector)
+        first, second = lender.Lane(shared, None), lender.Lane(shared, None)
+        first.want()
+        first._loans_left, second._pause_left = 1, pause
+        second.want()
+        assert first._loans_left == loans
+
+
+NEIGHBOURS = {
+    "nothing": lambda cluster: contextlib.nullcontext(),
+    "campaign": lambda cluster: cluster.election("beside").campaign(),
+    "view": lambda cluster: cluster.map("beside/flags").cached(),
+    "worker": lambda cluster: cluster.queue("beside/jobs").worker(print),
+}
+
+
+@pytest.mark.parametrize(
+    ("guard", "calls", "neighbour"),
+    [
+        *((guard, 1, neighbour) for guard in ("lock", "mutex") for neighbour in NEIGHBOURS),
+        ("mutex", 8, "nothing"),
+    ],
+)
+def test_blocks_that_make_calls_need_no_event_loop(
+    cluster, monkeypatch, guard, calls, neighbour
+) -> None:
+    """A mutex has its own session. Sessions on one loop must not keep each other backed off."""
+    monkeypatch.setattr("folkmoot.sync.direct.loan.REPLY_WAIT_MS", 1000 * WITHIN_S)
+    loop, posts = thread.this_process().thread, []
+    post = loop.post
+    monkeypatch.setattr(loop, "post", lambda *args: posts.append(post(*args)))
+
+    def count_posts() -> int:
+        posts.clear()
+        with lock:
+            for number in range(calls):
+                values.set("key", number)
+        return len(posts)
+
+    lock, values = getattr(cluster, guard)("guard"), cluster.map("block")
+    with NEIGHBOURS[neighbour](cluster):
+        assert count_posts() > 0
+        for pauses in (0, 0), (3, 20), (20, 3):  # backoffs need not end together
+            for _ in range(20):  # these calls end all lending
+                values.keys()
+            for session, pause in zip(cluster._sessions(), pauses, strict=False):
+                session.lane._pause = session.lane._pause_left = pause
+            assert any(count_posts() == 0 for _ in range(2 * lender.PAUSE_CALLS_MAX))
 
 
 @attrs.frozen
