@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, cast
 import msgpack
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
-from folkmoot.core.errors import BadCommand
+from folkmoot.core.errors import BadCommand, FolkmootError
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.maps.history_machine import HistoryMachine
@@ -207,8 +207,11 @@ class ReplayWatch(Watch[C]):
             self._refill(live)
             self.revision, self._wants_batch = page.revision, False
             # Deliver even an empty batch, because it marks a view as up to date.
-            with self._starting_over_on_error():
+            try:
                 return cast("C | None", await self._make_batch(events, page.revision))
+            except FolkmootError:
+                self._batch_failed()
+                raise
         return None
 
     async def _read_page(self, replay: Replay) -> ReplayPage:

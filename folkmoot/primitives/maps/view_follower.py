@@ -14,7 +14,7 @@ import anyio
 from folkmoot.core.cancellation.shelter import shelter_task
 from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
-from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
+from folkmoot.core.errors import ClosedError, FolkmootError, LimitExceeded, UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
@@ -24,7 +24,7 @@ from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import next_item, opening_of
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
-from folkmoot.primitives.watching.reader import LIVE
+from folkmoot.primitives.watching.reader import CLOSED, LIVE, Input
 from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
 
 if TYPE_CHECKING:
@@ -138,6 +138,9 @@ class StateWatch(ReplayWatch[State]):
     """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
 
     If `apply` raises a `FolkmootError`, the next read reloads the state.
+
+    The reading task makes the requests itself, because a new task for each batch would be a third
+    of its cost. Cancelling a read can thus lose events, so use `read_until_closed`.
     """
 
     def __init__(
@@ -164,6 +167,25 @@ class StateWatch(ReplayWatch[State]):
         """Make the watch yield a state at the current revision, even if no event has arrived."""
         self._wants_batch = True
         self._wake()
+
+    async def read_until_closed(
+        self, update: Callable[[State], object], fail: Callable[[Exception], object]
+    ) -> None:
+        """Pass each state to `update`, and each error that will be retried to `fail`."""
+        with self._asking.until_closed():
+            while True:
+                update(await next_item(self, self._resource.client, fail))
+
+    async def _start_fetch(self, work: Callable[[], Awaitable[State | None]]) -> State | None:
+        # A response that arrives just before `close` overtakes the cancellation, and is dropped.
+        try:
+            state = await self._run_fetch(work)
+        except FolkmootError:
+            if self._phase is CLOSED:
+                return None
+            raise
+        self._move(Input.CATCH_UP)
+        return None if self._phase is CLOSED else state
 
 
 class _Followers:
@@ -243,7 +265,7 @@ class Follower:
         except BaseException:
             self.close()
             raise
-        self._update(state, None)
+        self._update(state)
 
     def close(self, error: Exception | None = None) -> None:
         """Stop, and make reads raise `error` or ClosedError. Idempotent."""
@@ -295,8 +317,7 @@ class Follower:
     async def _run(self) -> None:
         shelter_task()
         try:
-            while True:
-                self._update(await next_item(self._watch, self._client, self._fail), None)
+            await self._watch.read_until_closed(self._update, self._fail)
         except BaseException as error:
             reason = report_end(self._client, self, error)
             if self._client.failure is not None:
@@ -319,7 +340,7 @@ class Follower:
     def _fail(self, error: Exception) -> None:
         self._update(self.state, error)
 
-    def _update(self, state: State | Deferred, error: Exception | None) -> None:
+    def _update(self, state: State | Deferred, error: Exception | None = None) -> None:
         self._listen(None if self._is_closed else self._watch.resource)
         self.state, self.error = state, error
         self.publish(state)

@@ -1,7 +1,7 @@
 """The read loop and the phases that watches, views and topic subscriptions share.
 
-Events arrive in a bounded buffer. A reader that misses some recovers at its next read, in a
-background `Fetch`. Subclasses say what an overflow does and where to recover from: the state
+Events arrive in a bounded buffer. A reader that misses some recovers at its next read, normally in
+a background `Fetch`. Subclasses say what an overflow does and where to recover from: the state
 (`watch.py`), a map's history (`maps/map_replay.py`) or retained messages (`subscription.py`).
 """
 
@@ -199,8 +199,9 @@ class Reader(Generic[E, T]):
                     if self._end is not None and not self._awaits_successor:
                         raise self._end
                     if work := (self._next_fetch() if self._end is None else self._follow):
-                        run = partial(self._run_fetch, work)
-                        self._fetch = Fetch(self._resource.client, run, self._wake)
+                        if (fetched := await self._start_fetch(work)) is not None:
+                            return fetched
+                        continue
                 elif self._fetch.is_done:
                     fetch, self._fetch = self._fetch, None
                     fetched = fetch.result()
@@ -273,6 +274,14 @@ class Reader(Generic[E, T]):
             return None
         self._attach()
         return await work() if (work := self._next_fetch()) else None
+
+    async def _start_fetch(self, work: Callable[[], Awaitable[T | None]]) -> T | None:
+        """Start the work in a `Fetch`, so that cancelling the read loses nothing.
+
+        A subclass whose reads are never cancelled may instead do the work, and return its item.
+        """
+        self._fetch = Fetch(self._resource.client, partial(self._run_fetch, work), self._wake)
+        return None
 
     async def _run_fetch(self, work: Callable[[], Awaitable[T | None]]) -> T | None:
         try:

@@ -19,8 +19,8 @@ An initial state, a `Resync` and a listing of several pages are all read at one 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 
@@ -343,20 +343,15 @@ class Watch(Reader[WatchEvent, C]):
         self._move(Input.MISS)
         self._drop_buffer()
 
-    @contextmanager
-    def _starting_over_on_error(self) -> Iterator[None]:
-        try:
-            yield
-        except FolkmootError:
-            if self._end is None:
-                self._start_over()
-            raise
+    def _batch_failed(self) -> None:
+        if self._end is None:
+            self._start_over()
 
     def _drop_buffer(self) -> None:
         super()._drop_buffer()
         self._first = None
 
-    # The following methods run in the task that enters the watch, or in a `Fetch`.
+    # The following methods run in the task that enters the watch, or through `_start_fetch`.
 
     async def _open(self) -> None:
         with suppress(_Cut):
@@ -378,10 +373,14 @@ class Watch(Reader[WatchEvent, C]):
         """
         make, self._wants_batch = self._make_batch, False
         assert make is not None, f"{self!r} does not read batches"
-        with suppress(_Cut), self._starting_over_on_error():
+        try:  # context managers would slow every batch
             index = await Retry(self._resource.client, NO_DEADLINE).run(self._confirm_events)
             return cast("C", await make(self._take_until(index), index))
-        return None
+        except _Cut:
+            return None
+        except FolkmootError:
+            self._batch_failed()
+            raise
 
     async def _begin(self) -> None:
         """Subscribe if necessary, and set `revision` so that every later event is buffered."""

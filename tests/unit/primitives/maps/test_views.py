@@ -12,6 +12,9 @@ import pytest
 import folkmoot
 from folkmoot.api.stored_values import record_codec
 from folkmoot.core.client.connections import Connection
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.primitives.maps.view_contents import State
+from folkmoot.primitives.maps.view_follower import StateWatch
 from folkmoot.testing import simulate
 from tests.support.sampling import scaled
 
@@ -138,6 +141,41 @@ async def test_undecodable_value_affects_only_its_key(cluster):
 
 
 @pytest.mark.anyio
+async def test_a_change_starts_no_task(cluster, monkeypatch):
+    flags = cluster.map("flags")
+    async with flags.cached() as view:
+        monkeypatch.setattr(cluster.client, "start_task", None)
+        await view.wait_for(await flags.set("beta", 1))
+        assert view["beta"] == 1
+
+
+@pytest.mark.parametrize("response", ["none", "state", "error"])
+async def test_closing_a_view_ends_its_request(cluster, monkeypatch, response):
+    asked, ended, reply = anyio.Event(), anyio.Event(), Waiter()
+
+    async def read_batch(_):
+        asked.set()
+        try:
+            return await reply.wait()
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(StateWatch, "_read_batch", read_batch)
+    flags = cluster.map("flags")
+    async with flags.cached() as view:
+        revision = await flags.set("beta", 1)
+        await asked.wait()
+        if response == "state":
+            reply.set_result(State({}, revision))
+        elif response == "error":
+            reply.set_exception(folkmoot.Overloaded("too late"))
+    with anyio.fail_after(20):
+        await ended.wait()
+    assert view.error is None
+    with pytest.raises(folkmoot.ClosedError):
+        await view.wait_for(revision)
+
+
 async def test_deletion_ends_a_view(cluster):
     view = await cluster.map("flags").cached()
     await cluster.delete("flags")
