@@ -20,6 +20,8 @@ ROOT = Path(__file__).parents[2]
 PUBLISHED = report.RESULTS / "published.json"
 PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
 PUBLISHED_SLOW_SYNC = report.RESULTS / "slow-sync.json"
+PUBLISHED_WEB_REQUESTS = report.RESULTS / "web-requests.json"
+PUBLISHED_EVENTS = report.RESULTS / "events.json"
 SYSTEMS = ["folkmoot", "etcd"]
 GROUPS = {
     "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C64c", "C500w"],
@@ -187,6 +189,11 @@ def write_everyday(everyday: Results, slow_sync: Results) -> None:
     slow_sync.save(PUBLISHED_SLOW_SYNC)
     _write_docs(Results.load(PUBLISHED), everyday)
     everyday.save(PUBLISHED_EVERYDAY)
+
+
+def write_latencies(results: Results, path: Path) -> None:
+    results.save(path)
+    _write_docs(Results.load(PUBLISHED), Results.load(PUBLISHED_EVERYDAY))
 
 
 def _write_docs(results: Results, everyday: Results) -> None:

@@ -53,6 +53,19 @@ EVERYDAY = {
 
 The first Redis of a row is the one that syncs as often as Folkmoot.
 """
+WEB_REQUESTS = {
+    "web-lock": ("Lock, read and write", ["redis"]),
+    "web-mutex": ("The same with a mutex", ["redis"]),
+    "web-contended": ("The same with one contended lock", ["redis", "redis-polling"]),
+    "web-flag": ("Read a flag", ["redis"]),
+    "web-view": ("Read a flag from a view", ["redis"]),
+}
+EVENTS = {
+    "watchers-1": ("1 watcher", ["etcd", "redis", "folkmoot-views"]),
+    "watchers-100": ("100 watchers", ["etcd", "redis", "folkmoot-views"]),
+    "watchers-1000": ("1,000 watchers", ["etcd", "redis", "folkmoot-views"]),
+}
+ONE_HOST = EVERYDAY | WEB_REQUESTS | EVENTS
 TRIALS = {
     "memory": "Server memory and idle CPU",
     "failover": "Startup and failover",
@@ -67,6 +80,7 @@ FACTS = {
 NAMES = {
     "folkmoot": "Folkmoot",
     "folkmoot-single": "Embedded",
+    "folkmoot-views": "Folkmoot's views",
     "etcd": "etcd",
     "zookeeper": "ZooKeeper",
     "redis": "Redis",
@@ -74,12 +88,17 @@ NAMES = {
     "redis-synced": "Redis, synced",
     "redis-unsynced": "Redis, unsynced",
     "redis-default": "Redis, defaults",
+    "redis-polling": "Redis, polling every 1 ms",
     "filelock": "filelock",
     "postgresql": "PostgreSQL",
 }
 PEERS_HEADER = (
     "| Workload | Folkmoot | Peer | Peer's result | Folkmoot ÷ peer (range) |\n"
     "|---|--:|---|--:|--:|"
+)
+LATENCY_HEADER = (
+    "| Workload | System | Per second | Folkmoot ÷ peer (range) | p99, ms "
+    "| p99, peer ÷ Folkmoot |\n|---|---|--:|--:|--:|--:|"
 )
 HEADER = (
     "| Workload | System | Ops/s | Folkmoot ÷ peer (range) | p50, ms | p99, ms "
@@ -207,6 +226,23 @@ def everyday_lines(results: Results, workload: str) -> str:
     title, peers = EVERYDAY[workload]
     measured = {NAMES[peer]: rates for peer in peers if (rates := results.rates(peer, workload))}
     return peer_lines(title, results.rates("folkmoot", workload), measured)
+
+
+def latency_lines(results: Results, workload: str) -> str:
+    """Format one workload for `LATENCY_HEADER`. Both ratios are below 1 if the peer is faster."""
+
+    def p99_ms(system: str) -> float:
+        return float(f"{results.median(system, workload, 'p99_ms'):.3g}")
+
+    title, peers = ONE_HOST[workload]
+    rate, ours_ms = results.cell("folkmoot", workload, "rate"), p99_ms("folkmoot")
+    lines = [line(title, NAMES["folkmoot"], rate, "", figure(ours_ms), "")]
+    for peer in peers:
+        if results.rates(peer, workload):
+            rates = results.cell(peer, workload, "rate"), results.spread(peer, workload)
+            latencies = figure(p99_ms(peer)), f"{p99_ms(peer) / ours_ms:.2f}"
+            lines.append(line("", NAMES[peer], *rates, *latencies))
+    return "\n".join(lines)
 
 
 def _spread(ratio: float, ratios: list[float]) -> str:

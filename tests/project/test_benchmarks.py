@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -76,6 +77,13 @@ def test_each_published_ratio_is_the_quotient_of_its_rates(page, count):
     assert len(found) == count
     for ours, theirs, ratio in found:
         assert ratio == f"{ours / theirs:.2f}"
+
+
+def test_both_ratios_of_a_faster_peer_are_below_one():
+    rows = [row("folkmoot", "web-lock", rate=100, p99_ms=20)]
+    rows += [row("redis", "web-lock", rate=200, p99_ms=5)]
+    table = report.latency_lines(Results({}, rows), "web-lock")
+    assert table.endswith("| Redis | 200 | **0.50** (0.50 to 0.50) | 5 | 0.25 |")
 
 
 def test_all_peers_of_a_workload_share_its_rounds():
@@ -166,3 +174,22 @@ def test_everyday_measures_each_row_of_a_peer(peer):
         for position in range(sum(one.startswith(peer) for one in peers))
     ]
     assert titles == expected
+
+
+@pytest.mark.rotating
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "rows"), [("web_requests", list(report.WEB_REQUESTS)), ("events", ["watchers-1"])]
+)
+def test_latency_benchmarks_measure_each_row(module, rows):
+    if module == "web_requests" and (everyday.missing("redis") or not shutil.which("ab")):
+        pytest.skip("needs Redis and ApacheBench")
+    program = (
+        "from benchmarks.harness import report; report.keep = id; "
+        f"from benchmarks.one_host import web_requests, {module}; "
+        f"web_requests.REQUESTS_MIN = 8; {module}.main()"
+    )
+    command = [sys.executable, "-c", program, "--seconds=0.01", "--repeats=1", "--only", *rows]
+    table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
+    titles = re.findall(r"\| (.+) \| Folkmoot \| \d.*\n.*\*\*", table)
+    assert titles == [report.ONE_HOST[name][0] for name in rows]
