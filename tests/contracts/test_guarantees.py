@@ -16,6 +16,7 @@ async def test_a_recreated_lock_issues_higher_tokens():
         assert (await cluster.lock("l").acquire()).token > first.token
 
 
+@pytest.mark.heavy
 def test_a_write_with_an_unknown_outcome_is_not_resent_in_the_next_session():
     async def write(simulation):
         async with folkmoot.open() as cluster:
@@ -61,6 +62,7 @@ def kill_one_of_two(program):
     return values
 
 
+@pytest.mark.heavy
 def test_a_job_is_retried_after_its_worker_dies():
     async def program(cluster, work):
         if await cluster.counter("workers").add() == 1:
@@ -71,6 +73,7 @@ def test_a_job_is_retried_after_its_worker_dies():
     assert kill_one_of_two(program) == [1, 2]
 
 
+@pytest.mark.heavy
 def test_an_occurrence_is_not_repeated_after_its_process_dies():
     async def program(cluster, work):
         async def job(firing):
@@ -82,6 +85,7 @@ def test_an_occurrence_is_not_repeated_after_its_process_dies():
     assert [due - times[0] for due in times] == [0, 40]
 
 
+@pytest.mark.heavy
 def test_a_party_that_dies_inside_a_double_barrier_counts_as_having_left():
     async def program(cluster, work):
         async with cluster.double_barrier("b", parties=2):

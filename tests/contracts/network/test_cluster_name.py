@@ -8,6 +8,7 @@ from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.testing import simulate
 
 
+@pytest.mark.heavy
 def test_only_the_expected_cluster_is_used(monkeypatch):
     monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")
 

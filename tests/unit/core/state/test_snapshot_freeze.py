@@ -80,6 +80,7 @@ def test_only_deleting_what_may_own_items_is_noted() -> None:
     assert ledger(log).deleted == [shelf]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("how", "text"),
     [

@@ -261,6 +261,7 @@ def test_bug_e8_a_log_behind_a_snapshot_begins_with_the_next_index() -> None:
         store.write([Write(1001, batches=[hole])])
 
 
+@pytest.mark.heavy
 def test_bug_e13_an_interrupted_compaction_leaves_no_files_and_can_be_repeated() -> None:
     """Twice in a row; what was frozen for them goes into the next."""
     for stop in itertools.count(1):
