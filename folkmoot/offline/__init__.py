@@ -14,10 +14,9 @@ Read the modules in this order:
    that a restore must pass, and `consequences.py` the warnings that it prints.
 3. `recover.py` combines those two after a loss of quorum, and then exchanges the directories.
 4. `trial.py` checks new state machine code against the data. `trial_process.py` runs that check in
-   a child process, with the help of `machines.py` and `entries.py`.
+   a child process, with the help of `machines.py` and `entries.py`. `verification.py` finds damage.
 5. `lost_attributes.py` compares machines before and after a trial's snapshot, and
    `needed_machines.py` finds the machines that a directory needs without replaying it.
-6. `verification.py` lists a directory's damage.
 
 May import `core`, `primitives` and the layers below them.
 """

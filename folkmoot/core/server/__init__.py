@@ -11,10 +11,9 @@ Slower disk work, such as compaction, runs on the `Housekeeping` thread.
 In reading order:
 
     the loop      server, member_loop
-    the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail
+    the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail, lost_entries
     the network   incoming_links, peer, link_monitor
     startup       startup, applied_log, outcomes, missing_machines, joining, migration, downtime
-    damage        lost_entries
     machines      hangs
     offline use   replay
     memory        memory_upkeep, garbage_collector
