@@ -79,7 +79,7 @@ def run_in_clone(version: str, targets: list[str]) -> bool | None:
         if python is None:
             return None
         subprocess.check_call([python, "--version"])
-        return awkward.make_in_clone(python, [*targets, "ARGS=--with-heavy"])
+        return awkward.make_in_clone(python, [*targets, "ARGS=--with-heavy --color=no"])
 
 
 def main() -> int:
