@@ -12,6 +12,8 @@ from tests.search.stops.running import NEVER
 
 CLEANUP = 5 / TICK
 LIMIT = 10 / TICK
+ROUNDING = 0.05
+"""The ticks by which a timer can seem early."""
 GROUPS = {"anyio_group", "anyio_race"}
 # Parts of blocks, as `(kind, part)`.
 SHIELD, FINALLY, CALLBACK = ("shield", 0), ("finally", 1), ("on_change", 0)
@@ -106,7 +108,7 @@ def has_own_reason(run, path, *, within_tick=False):
     if within_tick or around(run, path) & GRANTS:  # a race can cancel the grant's release
         ended = (ended[0], NEVER[0])
     for at, one, part in blocks(run, path):
-        if one.kind in TIMERS and run.spans[at].began[0] + one.ticks <= ended[0] + 0.05:
+        if one.kind in TIMERS and run.spans[at].began[0] + one.ticks <= ended[0] + ROUNDING:
             return True
         if (one.kind, part) in {("anyio_race", 0), *SERVICES}:
             last = run.spans.get((*at, 1, len(one.parts[1]) - 1))
@@ -132,6 +134,7 @@ def _why_continued(run, path, block):
             "asyncio swallowed the parent's cancellation": any(
                 statement(run, at).kind in SWALLOWING for at in beside
             ),
+            **(_miscounted(run) if kinds(run) & GROUPS else {}),
         }
     )
 
@@ -144,7 +147,10 @@ def _cancelled_work(run, path, stopped):
         if not run.spans[at].error:
             yield Suspect(Fault.CONTINUES, path, _why_continued(run, path, at))
         if at in run.acknowledged and run.cancelled is NEVER:
-            yield Suspect(Fault.ACKNOWLEDGED, path)
+            # The miscount can make anyio cancel a group that the stop never reached.
+            yield Suspect(
+                Fault.ACKNOWLEDGED, path, "" if run.saw_stop else first_true(_miscounted(run))
+            )
     if span.error is not CancelledError:
         return
     if run.is_acknowledged and not inside & SELF_CONTAINED:
@@ -162,10 +168,16 @@ def _cancelled_cleanup(run, path, stopped):
         return stops_all and set(inner) & (GRANTS | SELF_CONTAINED)
 
     is_orderly = run.lost is NEVER and run.cancelled is NEVER
-    if is_orderly and is_cleanup(run, path) and run.spans[path].ended[0] < stopped[0] + CLEANUP:
+    is_early = run.spans[path].ended[0] + ROUNDING < stopped[0] + CLEANUP
+    if is_orderly and is_early and is_cleanup(run, path):
         is_twice = is_stopped_too(dropwhile(lambda part: part not in ASYNCIO_CHILD, parts))
         exemptions = refused | {"a child task's block is stopped too": is_twice}
-        if kinds(run) & GROUPS:  # the child's scope then lets its cancellation reach the group
+        if sys.version_info >= (3, 13):
+            failed = (at for at in leaves(run) if statement(run, at).kind == "failed_group")
+            exemptions["a failed TaskGroup repeats the cancellation"] = any(
+                is_cleanup(run, at) for at in failed
+            )
+        elif kinds(run) & GROUPS:  # the child's scope then lets its cancellation reach the group
             exemptions |= _miscounted(run)
         yield Suspect(Fault.INTERRUPTED, path, first_true(exemptions))
     if SHIELD in parts:
@@ -196,7 +208,9 @@ def _late_work(run, path, stopped):
         yield Suspect(fault, path, first_true(unstoppable | background | waits))
     if outlasts(run.succeeded[0]):
         # After an orderly stop, the grant is kept even for code that cannot be cancelled.
-        is_taken = run.lost is not NEVER or run.succeeded[0] >= run.case.stops[0][1] + LIMIT
+        is_taken = (
+            run.lost is not NEVER or run.succeeded[0] + ROUNDING >= run.case.stops[0][1] + LIMIT
+        )
         is_in_block = has_busy_parent(run, path, {kind for kind, _ in BACKGROUND})
         exemptions = unstoppable | once | {"stopped when its block is left": is_in_block}
         exemptions = (exemptions if is_taken else {}) | {

@@ -68,9 +68,11 @@ class Controls:
         """Return the library that behaves in the same way, or an empty string."""
         run, libraries, moments = self._run, self._libraries(fault, path), [self._run.stopped]
         if self._can_swallow:  # the stop is delivered when a shield ends
-            ends = (
-                one.ended for at, one in rules.leaves(run).items() if rules.is_shielded(run, at)
-            )
+            spans = rules.leaves(run).items()
+            ends = [one.ended for at, one in spans if rules.is_shielded(run, at)]
+            ends += [
+                one.began for at, one in spans if rules.statement(run, at).kind in rules.SWALLOWING
+            ]
             moments += [one for one in ends if run.stopped < one < NEVER]
         for ticks, turn in moments:
             for control in (
