@@ -147,10 +147,7 @@ def _cancelled_work(run, path, stopped):
         if not run.spans[at].error:
             yield Suspect(Fault.CONTINUES, path, _why_continued(run, path, at))
         if at in run.acknowledged and run.cancelled is NEVER:
-            # The miscount can make anyio cancel a group that the stop never reached.
-            yield Suspect(
-                Fault.ACKNOWLEDGED, path, "" if run.saw_stop else first_true(_miscounted(run))
-            )
+            yield Suspect(Fault.ACKNOWLEDGED, path)
     if span.error is not CancelledError:
         return
     if run.is_acknowledged and not inside & SELF_CONTAINED:

@@ -25,7 +25,7 @@ ABRUPT = {
     "lock": ("loss", "expiry", "outer_task", "outer_scope"),
     "leader": ("loss", "expiry"),
 }
-NEVER_EXPLAINED = {Fault.ACKNOWLEDGED, Fault.OVERLAPS}
+AFTER_THE_END = (10_000, 0)
 SEEDS_PER_CLUSTER = 25
 
 
@@ -67,6 +67,11 @@ class Controls:
     async def explain(self, fault, path):
         """Return the library that behaves in the same way, or an empty string."""
         run, libraries, moments = self._run, self._libraries(fault, path), [self._run.stopped]
+        if fault is Fault.ACKNOWLEDGED:  # only the body's cancellation of its own work explains it
+            case = run.case._replace(stops=run.case.stops[:1])
+            alone = (await Run(case, ("anyio", AFTER_THE_END)).go(*self._world)).spans.get(path)
+            is_same = alone and alone.error and alone.ended[0] == run.spans[path].ended[0]
+            return "as without a stop" if is_same else ""
         if self._can_swallow:  # the stop is delivered when a shield ends
             spans = rules.leaves(run).items()
             ends = [one.ended for at, one in spans if rules.is_shielded(run, at)]
@@ -98,7 +103,7 @@ async def judge(world, case):
         return None
     controls, found = Controls(run, world), set()
     for fault, path, exemption in sorted(set(rules.suspects(run, run.stopped))):
-        is_decided = exemption or fault in NEVER_EXPLAINED or (fault, "") in found
+        is_decided = exemption or fault is Fault.OVERLAPS or (fault, "") in found
         found.add((fault, exemption if is_decided else await controls.explain(fault, path)))
     return found
 
