@@ -9,6 +9,7 @@ import argparse
 import decimal
 import re
 import sys
+from collections.abc import Iterable
 from functools import reduce
 from pathlib import Path
 
@@ -33,6 +34,8 @@ HEADLINES = {
         "mutex": "Acquire and release a mutex",
         "set": "Durable write",
         "example": "Lock, write and release",
+        "web-lock": "Flask request: lock, read and write",
+        "watchers-100": "A write that reaches 100 watchers",
     },
     "Three servers, mutual TLS": {
         "C64w": "Writes from 64 connections",
@@ -54,24 +57,27 @@ def missing() -> str:
 
 
 def _peer_cell(results: Results, name: str, product: str) -> str:
-    for peer in ["etcd"] if name in WORKLOADS else report.EVERYDAY[name][1]:
+    for peer in ["etcd"] if name in WORKLOADS else report.ONE_HOST[name][1]:
         if peer.startswith(product):
             return f"{results.cell(peer, name, 'rate')} ({results.ratio(peer, name):.2f})"
     return ""
 
 
-def _summary(results: Results, everyday: Results) -> str:
+def _summary(*runs: Results) -> str:
     systems = [report.NAMES[one] for one in ("folkmoot", *HEADLINE_PEERS)]
     lines = [report.line("Workload", *systems), "|---|" + "--:|" * len(systems)]
     versions = set()
     for section, titles in HEADLINES.items():
         lines.append(report.line(f"**{section}**", *[""] * len(systems)))
         for name, title in titles.items():
-            run = results if name in WORKLOADS else everyday
+            run = next(one for one in runs if one.rates("folkmoot", name))
             peers = (_peer_cell(run, name, product) for product in HEADLINE_PEERS)
             lines.append(report.line(title, run.cell("folkmoot", name, "rate"), *peers))
             versions.add(_version(run, name))
-    return "\n".join([*lines, "", f"Measured with Folkmoot {' and '.join(sorted(versions))}."])
+    note = f"Measured with Folkmoot {' and '.join(sorted(versions))}"
+    if len({run.settings["processor"] for run in runs}) > 1:
+        note += " on different hosts, so compare only within a row"
+    return "\n".join([*lines, "", f"{note}."])
 
 
 def _slow_sync_table(results: Results) -> str:
@@ -88,6 +94,11 @@ def _slow_sync_table(results: Results) -> str:
 def _everyday_table(results: Results) -> str:
     lines = (report.everyday_lines(results, name) for name in report.EVERYDAY)
     return "\n".join([report.PEERS_HEADER, *lines])
+
+
+def _latency_table(results: Results, names: Iterable[str]) -> str:
+    lines = (report.latency_lines(results, name) for name in names)
+    return "\n".join([report.LATENCY_HEADER, *lines, "", report.conditions(results)])
 
 
 def _version(results: Results, workload: str) -> str:
@@ -148,9 +159,10 @@ def _fill(path: Path, **blocks: str) -> tuple[Path, str]:
 def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
     """Return each file that shows the results, with its new text."""
     lines = [line for name in WORKLOADS for line in report.workload_lines(results, name)]
+    web, events = map(Results.load, (PUBLISHED_WEB_REQUESTS, PUBLISHED_EVENTS))
     return [
         (ROOT / "docs/pictures/benchmark.svg", chart.draw(results, GROUPS)),
-        _fill(ROOT / "README.md", summary=_summary(results, everyday)),
+        _fill(ROOT / "README.md", summary=_summary(results, everyday, web, events)),
         _fill(
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),
@@ -158,6 +170,8 @@ def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
             everyday=_everyday_table(everyday),
             slow_sync=_slow_sync_table(Results.load(PUBLISHED_SLOW_SYNC)),
             everyday_conditions=report.conditions(everyday),
+            web_requests=_latency_table(web, report.WEB_REQUESTS),
+            events=_latency_table(events, report.EVENTS),
         ),
         _fill(
             ROOT / "docs/capacity.md",

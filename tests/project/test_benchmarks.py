@@ -66,8 +66,8 @@ def published_ratios(text):
 @pytest.mark.parametrize(
     ("page", "count"),
     [
-        ("README.md", 11),
-        ("docs/comparison.md", 37),
+        ("README.md", 14),
+        ("docs/comparison.md", 52),
         ("docs/web-backends.md", 10),
         ("docs/internals/results.md", 2),
     ],
