@@ -10,6 +10,7 @@ native    this Python as it is, on a real Mac or Windows host
 
 import argparse
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -41,7 +42,9 @@ def run_emulated(system: str, arguments: list[str]) -> int:
     (site / "base.pth").write_text(f"import site; site.addsitedir({packages!r})\n")
     emulate(site, system)
     script = home / "bin/folkmoot"
-    script.write_text(f"#!{python}\nfrom folkmoot.cli import main\nmain()\n")
+    # A `#!` line cannot hold a path with a space. Python reads the second line as a string.
+    header = f"#!/bin/sh\n'''exec' {shlex.quote(str(python))} \"$0\" \"$@\" #'''\n"
+    script.write_text(f"{header}from folkmoot.cli import main\nmain()\n")
     script.chmod(0o755)
     # macOS starts programs with 256 descriptors, and has a long temporary directory.
     with tempfile.TemporaryDirectory(prefix="folkmoot-".ljust(43, "x")) as temporary:
