@@ -34,7 +34,7 @@ HEADLINES = {
         "mutex": "Acquire and release a mutex",
         "set": "Durable write",
         "example": "Lock, write and release",
-        "web-lock": "Flask request: lock, read and write",
+        "web-lock": "Four Flask workers: lock, read and write",
         "watchers-100": "A write that reaches 100 watchers",
     },
     "Three servers, mutual TLS": {
