@@ -52,8 +52,8 @@ Sample = dict[str, float]
 class Load:
     """What the clients do, and what they have seen."""
 
-    def __init__(self, url: str, one: folkmoot.Cluster, first_number: int = 0) -> None:
-        self.url, self.one = url, one
+    def __init__(self, url: str, one: folkmoot.Cluster, rate: float, first_number: int = 0) -> None:
+        self.url, self.one, self.rate = url, one, rate
         self.latencies: list[float] = []
         self.counts: Counter[str] = Counter()
         self.tokens: Counter[str] = Counter()
@@ -87,7 +87,7 @@ class Load:
                 (self.worker, 2, 1),
             ):
                 for _ in range(workers):
-                    tasks.start_soon(self._repeat, step, period_s)
+                    tasks.start_soon(self._repeat, step, period_s / self.rate)
 
     async def fill_caches(self) -> None:
         """A server remembers so many ended sessions, happenings and entries of the log. At the
@@ -284,10 +284,10 @@ async def measure_round(load: Load) -> Sample:
     return {"p50 ms": 1000 * percentile(ordered, 0.5), "p99 ms": 1000 * percentile(ordered, 0.99)}
 
 
-async def measure_new_client(url: str, certificate: str, first_number: int) -> Sample:
+async def measure_new_client(url: str, certificate: str, rate: float, first_number: int) -> Sample:
     os.environ[TLS_VARIABLE] = certificate
     async with folkmoot.open(url) as client:
-        return await measure_round(Load(url, client, first_number))
+        return await measure_round(Load(url, client, rate, first_number))
 
 
 async def compare_with_new(cluster: LocalCluster, load: Load, rounds: int) -> dict[str, Sample]:
@@ -306,7 +306,7 @@ async def compare_with_new(cluster: LocalCluster, load: Load, rounds: int) -> di
         control.start()
         await control.wait_ready(30)
         os.environ[TLS_VARIABLE] = str(cluster.certificate)  # `local_cluster` had replaced it
-        target = control.url, str(control.certificate)
+        target = control.url, str(control.certificate), load.rate
         for number in range(rounds):
             job = process.submit(anyio.run, measure_new_client, *target, number * KEYS)
             new.append(await anyio.to_thread.run_sync(job.result))
@@ -316,13 +316,13 @@ async def compare_with_new(cluster: LocalCluster, load: Load, rounds: int) -> di
 
 
 async def soak(
-    cluster: LocalCluster, rounds: int, interval_s: float
+    cluster: LocalCluster, rounds: int, interval_s: float, rate: float
 ) -> tuple[list[Sample], dict[str, Sample]]:
     """Return a sample for each fault, and the final comparison with a new cluster."""
     await cluster.wait_ready(30)
     samples = []
     async with folkmoot.open(cluster.url) as one:
-        load = Load(cluster.url, one)
+        load = Load(cluster.url, one, rate)
         await load.fill_caches()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(load.run)
@@ -371,12 +371,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster.soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--interval", type=float, default=30, help="seconds between two faults")
+    parser.add_argument("--rate", type=float, default=1, help="a factor for the pace of all calls")
     parser.add_argument("--data", help="a new directory that keeps the servers' logs and data")
     given = parser.parse_args()
+    if not given.rate > 0:
+        parser.error(f"--rate is {given.rate:g}, but must be above 0")
     rounds = max(round(60 * given.minutes / given.interval), ROWS)
     with local_cluster(port=0, tls=True, data=given.data) as cluster:
         cluster.start()
-        samples, comparison = anyio.run(soak, cluster, rounds, given.interval)
+        samples, comparison = anyio.run(soak, cluster, rounds, given.interval, given.rate)
     print(f"| until minute | {' | '.join(samples[0])} |\n|{'--:|' * (1 + len(samples[0]))}")
     for number, row in enumerate(in_parts(samples, ROWS), 1):
         cells = " | ".join(f"{value:,.1f}".removesuffix(".0") for value in row.values())
