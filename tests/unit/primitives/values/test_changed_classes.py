@@ -245,6 +245,11 @@ def from_cents(data):
     return data if isinstance(price, Decimal) else data | {"price": Decimal(price) / 100}
 
 
+def with_status(data):
+    """Derive a value from the renamed field, under its new name only."""
+    return data | {"status": "paid" if data.get("is_paid") else "open"}
+
+
 @pytest.mark.parametrize("mode", ["before", "wrap"])
 @pytest.mark.parametrize(
     ("convert", "stored", "is_renamed"),
@@ -255,7 +260,16 @@ def from_cents(data):
         (lambda x: from_cents(x) | {"id": uuid.uuid4()}, {"price": 1999, "paid": True}, True),
         (lambda data: data.get("v1", data), {"v1": {"price": "19.99", "paid": True}}, True),
         (lambda x: from_cents(x.get("v1", x)), {"v1": {"price": 1999, "paid": True}}, False),
-        (lambda x: x | {"price": "19.99" if "paid" in x else "0"}, {"paid": True}, False),
+        (lambda x: from_cents(x) if "paid" in x else x, {"price": 1999, "paid": True}, True),
+        (lambda data: data | {"raw": data}, {"price": "19.99", "paid": True}, True),
+        (lambda x: with_status(from_cents(x)), {"price": 1999, "paid": True}, True),
+        (lambda x: x | {"status": x["is_paid"]}, {"price": "19.99", "paid": True}, True),
+        (lambda x: with_status(x.get("v1", x)), {"v1": {"price": "19.99", "paid": True}}, True),
+        (
+            lambda x: with_status(x if "is_paid" in x else from_cents(x)),
+            {"price": 1999, "paid": True},
+            True,
+        ),
     ],
 )
 def test_renaming_a_field_never_changes_another(mode, convert, stored, is_renamed):
@@ -266,9 +280,9 @@ def test_renaming_a_field_never_changes_another(mode, convert, stored, is_rename
         _convert = pydantic.model_validator(mode=mode)(classmethod(function[mode]))
 
     # pydantic 2.11 follows aliases by itself behind a "wrap" validator.
-    by_pydantic = Model.model_validate(stored, by_alias=False, by_name=True)
+    is_paid = is_renamed or Model.model_validate(stored, by_alias=False, by_name=True).is_paid
     for found in read(Model, stored), read(Box[Model | int], {"item": stored}).item:
-        assert (found.price, found.is_paid) == (Decimal("19.99"), is_renamed or by_pydantic.is_paid)
+        assert (found.price, found.is_paid) == (Decimal("19.99"), is_paid)
 
 
 def test_a_deep_recursive_model_with_a_validator_is_renamed():
