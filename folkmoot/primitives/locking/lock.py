@@ -221,7 +221,7 @@ class Lock(Entered, Watchable):
         *,
         lease: Lease | None = None,
     ) -> Grant:
-        """Acquire the lock only if it is free.
+        """Acquire the lock if it is free, or raise `WouldBlock`.
 
         Args:
             lease: Acquire for this lease instead of the session.

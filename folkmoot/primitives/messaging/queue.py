@@ -569,9 +569,9 @@ class Queue(QueueOperator[V], Generic[V]):
         await write_settings(self._resource, changes, timeout)
 
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
-        """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+        """Return the current settings, as keyword arguments for `configure()`.
 
-        The result includes `dead_letters` only if that differs from its default.
+        They are `size`, `attempts` and, if it differs from its default, `dead_letters`.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
