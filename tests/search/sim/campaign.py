@@ -40,7 +40,14 @@ _AHEAD = 4
 _SHOWN = ("elections", "crashes", "partitions", "entries committed", "snapshots installed")
 _RATED = ("elections", "crashes", "entries committed")
 """Counters reported per CPU second. Unlike seeds per second, they do not reward shorter runs."""
-_CLUSTER_ROWS = ("partitions", "entries committed", "snapshots installed", SLOW_SERVER, *APPLIED)
+_CLUSTER_ROWS = (
+    "partitions",
+    "entries committed",
+    "snapshots installed",
+    SLOW_SERVER,
+    REFUSED_CLIENT,
+    *APPLIED,
+)
 """Rows that one-host runs do not count."""
 
 

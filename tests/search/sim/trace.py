@@ -203,8 +203,9 @@ WITH_LEASES = (
 )
 """Additional coverage counters for runs with leases."""
 SLOW_SERVER = "ServedSoon waited for a slow server"
-REFUSED_CLIENT = "ServedSoon waited for a refused client"
 """Counts the turns in which a client got more time, because its server was recently slow."""
+REFUSED_CLIENT = "ServedSoon waited for a refused client"
+"""Counts the turns in which a client got more time, to finish its pause after a refusal."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
 """Counters of how often each availability check reached a verdict, instead of being skipped. A
 campaign of many seeds fails unless each is nonzero in at least half of its cluster runs.
