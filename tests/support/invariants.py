@@ -100,6 +100,7 @@ _RAFT = "tests/search/sim/checks/consensus.py"
 _WATCHES = "tests/unit/primitives/watching/test_watch.py"
 HELD_BY = {
     "Loan": "tests/search/programs/test_blocking.py",
+    "Stop": "tests/unit/core/cancellation/test_block_scope.py",
     "Congestion": "tests/unit/core/session/test_congestion.py",
     "AesCipher": "tests/search/sim/checks/encryption.py",
     "_Reader": "tests/unit/core/storage/test_encryption.py",

@@ -44,6 +44,14 @@ def _is_independent_of_speed(record: logging.LogRecord) -> bool:
     return not re.match("this server took no input|slow .* took ", record.getMessage())
 
 
+@pytest.fixture
+def speed_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Log those reports, for a test that expects one."""
+    logger = logging.getLogger("folkmoot.server")
+    others = [one for one in logger.filters if one is not _is_independent_of_speed]
+    monkeypatch.setattr(logger, "filters", others)
+
+
 _remove_variables(LIBRARY_VARIABLES)  # now, because some libraries read them on import
 _restore_signals()
 

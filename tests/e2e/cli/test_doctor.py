@@ -166,6 +166,7 @@ class Sluggish(Machine):
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("cause", ["applying", "answering", "writing"])
+@pytest.mark.usefixtures("speed_reports")
 async def test_a_slow_operation_is_logged_with_its_cause(
     cause: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
