@@ -49,6 +49,7 @@ class Hosts:
     def has_started(self, host):
         """Wait until the server listens or exits, and return whether it runs."""
         wait_until(lambda: not self.runs(host) or "clients at" in self.log(host), interval_s=0.05)
+        assert "but had reached index" not in self.log(host), "a false report of a shortened log"
         return self.runs(host)
 
     def stop(self, *hosts, how=signal.SIGKILL):
