@@ -25,7 +25,7 @@ from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support import hanging
 from tests.support.hanging import Hanging, set_hang
-from tests.support.polling import until
+from tests.support.polling import until, wait_until
 
 pytestmark = pytest.mark.real_time
 LIMIT_S = 0.2
@@ -210,13 +210,19 @@ async def test_a_call_that_was_interrupted_is_interrupted_again(tmp_path, monkey
 
 
 async def test_an_embedded_server_logs_the_stack_once(monkeypatch, caplog):
+    def hang_until_logged(_):
+        wait_until(lambda: "has not returned" in caplog.text, 30)
+        time.sleep(LIMIT_S)  # a second report would come now
+
+    monkeypatch.setattr(hanging, "slow", hang_until_logged)
     monkeypatch.setattr(watch, "INTERVAL_S", 0.01)
     monkeypatch.setattr(watch, "WARN_S", 0.05)
-    async with folkmoot.open("memory://", machines=[Hanging]) as cluster:
+    config = folkmoot.ClientConfig(session_timeout_s=60)
+    async with folkmoot.open("memory://", config=config, machines=[Hanging]) as cluster:
         set_hang("add2", "slow")
         assert await add(cluster, 2) == 2
     assert caplog.text.count("Hanging.add has not returned") == 1
-    assert "time.sleep(2 * LIMIT_S)" in caplog.text
+    assert "in hang_until_logged" in caplog.text
 
 
 @pytest.mark.parametrize("is_observed", [True, False])
