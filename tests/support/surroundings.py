@@ -9,6 +9,7 @@ import sysconfig
 
 import pytest
 
+from folkmoot.sync.runtime.log_thread import LogForwarder
 from folkmoot.system import descriptors
 from folkmoot.system.interrupts import available_signals
 
@@ -50,6 +51,14 @@ def speed_reports(monkeypatch: pytest.MonkeyPatch) -> None:
     logger = logging.getLogger("folkmoot.server")
     others = [one for one in logger.filters if one is not _is_independent_of_speed]
     monkeypatch.setattr(logger, "filters", others)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown() -> None:
+    """Wait for the log records of the sync API's thread, or the next test could capture them."""
+    for one in tuple(logging.getLogger("folkmoot.client").filters):
+        if isinstance(one, LogForwarder):
+            one.flush(10)
 
 
 _remove_variables(LIBRARY_VARIABLES)  # now, because some libraries read them on import
