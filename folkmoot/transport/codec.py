@@ -293,7 +293,8 @@ def is_dict_of(kind: type, value: object) -> bool:
 
 
 def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
-    return RemoteProtocolError(f"malformed data of {len(data)} bytes: {_why(error)}")
+    why = str(error) or "a byte is no msgpack"
+    return RemoteProtocolError(f"malformed data of {len(data)} bytes: {why}")
 
 
 def _check_decodable(data: bytes) -> None:
@@ -473,10 +474,6 @@ def _check(value: object) -> None:
                 elements = item.values() if isinstance(item, dict) else item
                 inner += [element for element in elements if type(element) not in _LEAVES]
         level = inner
-
-
-def _why(error: ValueError) -> str:
-    return str(error) or "a byte is no msgpack"
 
 
 def _stack_size() -> int:

@@ -72,7 +72,7 @@ from folkmoot.primitives.grants.guarded_grant import (
 )
 from folkmoot.primitives.grants.lease import Lease, lease_request, wait_until_renewed
 from folkmoot.primitives.grants.lease_claim import obtain_claim
-from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable, check_callback
 from folkmoot.primitives.watching.watch import Resync, Watch
 
@@ -395,12 +395,7 @@ class Election(Proxy, Watchable, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource)
-        self._values: Values[V] = Values(
-            type,
-            codec,
-            bytes_max=lambda: resource.client.limits.value_bytes_max,
-            where=f"election {resource.name!r}",
-        )
+        self._values: Values[V] = values_of(resource, type, codec, f"election {resource.name!r}")
 
     def lead(
         self,

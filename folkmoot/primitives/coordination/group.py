@@ -28,7 +28,7 @@ from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
-from folkmoot.primitives.values.encoding import Codec, CodecName, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
@@ -129,9 +129,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource, type, codec=codec)
-        self._messages: Values[Any] = Values(
-            bytes_max=lambda: resource.client.limits.value_bytes_max, where=f"{self!r}, message"
-        )
+        self._messages: Values[Any] = values_of(resource, None, "msgpack", f"{self!r}, message")
 
     def join(
         self, value: V, *, name: str = "", timeout: Duration | None = 0, lease: Lease | None = None

@@ -23,7 +23,7 @@ from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.values.comparisons import expected_bytes
-from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
@@ -97,12 +97,7 @@ class List(Proxy, Watchable, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource)
-        self._values: Values[V] = Values(
-            type,
-            codec,
-            bytes_max=lambda: resource.client.limits.value_bytes_max,
-            where=f"list {resource.name!r}",
-        )
+        self._values: Values[V] = values_of(resource, type, codec, f"list {resource.name!r}")
 
     async def append(self, value: V, **options: Unpack[WriteOptions]) -> int:
         """Add a value to the end of the list.

@@ -92,7 +92,7 @@ from folkmoot.primitives.maps.map_types import (
 from folkmoot.primitives.maps.map_watch import MapChange, MapSource
 from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
 from folkmoot.primitives.values.comparisons import expected_bytes
-from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.pacing import to_dict, to_list
 from folkmoot.primitives.watching.watch import Resync, Source, Watch
@@ -114,6 +114,7 @@ __all__ = [
 
 V = TypeVar("V")
 D = TypeVar("D")
+R = TypeVar("R", int, int | None)
 
 MODIFY_ATTEMPTS = 100
 """The default number of attempts that `modify` makes while other clients keep changing the key."""
@@ -219,13 +220,8 @@ class Map(Proxy, Watchable, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource)
-        client = resource.client
-        self._values: Values[V] = Values(
-            type,
-            codec,
-            bytes_max=lambda: client.limits.value_bytes_max,
-            where=f"{resource.type_name} {resource.name!r}, key",
-        )
+        where = f"{resource.type_name} {resource.name!r}, key"
+        self._values: Values[V] = values_of(resource, type, codec, where)
 
     @property
     def revision(self) -> int:
@@ -346,8 +342,8 @@ class Map(Proxy, Watchable, Generic[V]):
         if lease is not None:
             owned, options = True, acting_for(self._client, lease, options)
         if owned:
-            return await self._try(MapMachine.create, *args, MINE, **options)
-        return await self._try(MapMachine.create, *args, **options)
+            return await self._change(MapMachine.create, *args, MINE, **options)
+        return await self._change(MapMachine.create, *args, **options)
 
     @checks_sizes
     async def replace(
@@ -376,11 +372,11 @@ class Map(Proxy, Watchable, Generic[V]):
         key = self._key(key)
         data, ttl_ms = self._values.encode(key, value), time_to_live(ttl, expires_at)
         if if_value is _UNSET:
-            return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
+            return await self._change(MapMachine.replace, key, data, ttl_ms, None, **options)
         new = Encoded(self._values, data)
 
         def attempt(expected: bytes, options: WriteOptions) -> Awaitable[int | None]:
-            return self._try(MapMachine.replace, key, new.current(), ttl_ms, expected, **options)
+            return self._change(MapMachine.replace, key, new.current(), ttl_ms, expected, **options)
 
         return await self._if_equal(key, if_value, attempt, options)
 
@@ -476,10 +472,10 @@ class Map(Proxy, Watchable, Generic[V]):
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         key = self._key(key)
         if if_value is _UNSET:
-            return await self._try(MapMachine.delete, key, wanted, **options)
+            return await self._change(MapMachine.delete, key, wanted, **options)
 
         def attempt(expected: bytes, options: WriteOptions) -> Awaitable[int | None]:
-            return self._try(MapMachine.folkmoot_delete_if, key, wanted, expected, **options)
+            return self._change(MapMachine.folkmoot_delete_if, key, wanted, expected, **options)
 
         return await self._if_equal(key, if_value, attempt, options)
 
@@ -590,11 +586,13 @@ class Map(Proxy, Watchable, Generic[V]):
         if ttl is OMITTED and expires_at is OMITTED:
             report_unapplied("touch", caller_line())
         if if_version is None and if_value is _UNSET:
-            return await self._try(MapMachine.touch, key, ttl_ms, **options)
+            return await self._change(MapMachine.touch, key, ttl_ms, **options)
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
 
         def attempt(expected: bytes | None, options: WriteOptions) -> Awaitable[int | None]:
-            return self._try(MapMachine.folkmoot_touch_if, key, ttl_ms, wanted, expected, **options)
+            return self._change(
+                MapMachine.folkmoot_touch_if, key, ttl_ms, wanted, expected, **options
+            )
 
         if if_value is _UNSET:
             return await attempt(None, options)
@@ -703,7 +701,7 @@ class Map(Proxy, Watchable, Generic[V]):
                 rest = WriteOptions(fence=fence, timeout=left.seconds())
                 try:
                     if isinstance(value, Deletion):
-                        await self._try(MapMachine.delete, key, version, **rest)
+                        await self._change(MapMachine.delete, key, version, **rest)
                         return None
                     data = self._values.encode(key, value)
                     if keep_unknown and stored is not None:
@@ -1176,32 +1174,18 @@ class Map(Proxy, Watchable, Generic[V]):
         changes = await to_list(map(source.change, page.events))
         return changes, None if page.next == "gap" else page.revision
 
-    async def _try(
+    async def _change(
         self,
-        operation: Operation[Unpack[Args], int | None],
+        operation: Operation[Unpack[Args], R],
         *args: Unpack[Args],
         **options: Unpack[WriteOptions],
-    ) -> int | None:
+    ) -> R:
         try:
             revision = await self._write(operation, *args, **options)
         except BadCommand as error:
             explain_expires_at(error)
             raise
         self._note_revision(revision or 0)
-        return revision
-
-    async def _change(
-        self,
-        operation: Operation[Unpack[Args], int],
-        *args: Unpack[Args],
-        **options: Unpack[WriteOptions],
-    ) -> int:
-        try:
-            revision = await self._write(operation, *args, **options)
-        except BadCommand as error:
-            explain_expires_at(error)
-            raise
-        self._note_revision(revision)
         return revision
 
     async def _if_equal(

@@ -63,7 +63,7 @@ from folkmoot.primitives.messaging.task import delay_seconds
 from folkmoot.primitives.messaging.task import failure as failure
 from folkmoot.primitives.messaging.worker import Worker
 from folkmoot.primitives.messaging.worker_pool import Limits
-from folkmoot.primitives.values.encoding import Codec, CodecName, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -189,12 +189,7 @@ class Queue(QueueOperator[V], Generic[V]):
     ) -> None:
         super().__init__(resource)
         self._retry_delay_s = seconds(retry_delay, "retry_delay")
-        self._values: Values[V] = Values(
-            type,
-            codec,
-            bytes_max=lambda: resource.client.limits.value_bytes_max,
-            where=f"queue {resource.name!r}",
-        )
+        self._values: Values[V] = values_of(resource, type, codec, f"queue {resource.name!r}")
 
     @staticmethod
     def configuration(

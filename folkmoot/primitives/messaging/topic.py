@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from operator import itemgetter
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypedDict, TypeVar, Unpack
 
@@ -68,7 +69,7 @@ from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.messaging.topic_machine import AGE_MAX_MS, LISTED_MAX, TopicMachine
-from folkmoot.primitives.values.encoding import Codec, CodecName, Values
+from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.subscription import Gap, Subscription
 from folkmoot.primitives.watching.watch import Asking, Resync
@@ -184,12 +185,7 @@ class Topic(Proxy, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource)
-        self._values: Values[V] = Values(
-            type,
-            codec,
-            bytes_max=lambda: resource.client.limits.value_bytes_max,
-            where=f"topic {resource.name!r}",
-        )
+        self._values: Values[V] = values_of(resource, type, codec, f"topic {resource.name!r}")
 
     @staticmethod
     def configuration(
@@ -500,15 +496,11 @@ class Delivery(Message[V], Generic[V]):
         await self._consumer.acknowledge(self.revision, self._token)
 
 
-def _token(answer: tuple[int, int]) -> int:
-    return answer[0]
-
-
 _WORDS = ClaimKind(
     name="cursor",
     lost=GrantLost,
     timeout=OperationTimeout,
-    token=_token,
+    token=itemgetter(0),
     withdraw=TopicMachine.withdraw,
     release=None,
     is_exclusive=False,  # a topic has many cursors; `Consumer` detects re-entry by name

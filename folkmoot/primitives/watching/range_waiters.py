@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from heapq import heappop, heappush
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 
 import attrs
 
@@ -138,7 +138,7 @@ class Waiters(WaitList[RangeWaiter]):
         for (low, high), waiting in self._between.items():
             if low <= value <= high:
                 found += waiting.values()
-        return [one[2] for one in sorted(found, key=_number) if self._waits(one[2])]
+        return [one[2] for one in sorted(found, key=itemgetter(1)) if self._waits(one[2])]
 
     def _waits(self, waiter: RangeWaiter) -> bool:
         return self.all.get((waiter.session, waiter.request)) is waiter
@@ -168,7 +168,3 @@ class Waiters(WaitList[RangeWaiter]):
         else:
             waiting = self._between.setdefault((low, high), {})
             waiting[waiter.session, waiter.request] = low, self._numbered, waiter
-
-
-def _number(one: _Ordered) -> int:
-    return one[1]
