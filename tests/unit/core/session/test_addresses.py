@@ -410,6 +410,17 @@ def test_each_outage_tries_current_members_before_former_ones():
         assert fail(addresses, 4).replace("a", "") == "xy"
 
 
+def test_fallbacks_start_over_after_an_outage_that_the_same_connection_survived():
+    addresses = addresses_of("a")
+    peer = served(addresses, members=list("pqr"))
+    addresses.update_members(peer, ["x"])
+    addresses.begin_search(peer, 10.0, 0.0)
+    assert addresses.next().address == "x"
+    addresses.update_members(peer, ["x", "y"])  # the server has answered after all
+    addresses.begin_search(peer, 100.0, 0.0)
+    assert sorted(fail(addresses, 4).replace("a", "")) == ["x", "y"]
+
+
 def test_a_silent_advertised_address_does_not_come_twice_in_a_round():
     addresses = addresses_of("a")
     addresses.begin_search(served(addresses, members=list("xyz")), 10.0, 0.0)
