@@ -145,9 +145,9 @@ def test_explain_says_how_a_lease_ended(shell, create):
     assert story(60, "unlock x --lease env").endswith(")")
     assert story(60, "lease revoke").endswith("): its holder revoked the lease")
     assert story(60, "lease revoke {number}").endswith("): an operator revoked the lease")
-    expired = story(0.6, "version")
+    expired = story(5, "version")  # the lease must last until its lock is granted
     assert "): the lease expired " in expired
-    assert expired.endswith("after it was created or last renewed (its TTL is 0.6 s)")
+    assert expired.endswith("after it was created or last renewed (its TTL is 5 s)")
 
 
 @pytest.mark.slow
