@@ -4,7 +4,7 @@ Each level has its own resources, and nests take the levels in order, so they ca
 """
 
 import asyncio
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import anyio
@@ -43,6 +43,18 @@ async def final_write(turn, grant):
     turn.world.counts["final writes"] += 1
 
 
+@contextmanager
+def unwinding_on_error(turn):
+    """Surround a wait inside a block. If it fails, the sections around it only leave blocks."""
+    around = list(turn.nest)
+    try:
+        yield
+    except BaseException:
+        for holder in around:
+            holder.is_unwinding = True
+        raise
+
+
 async def block(turn, level, inner, **options):
     lock = turn.proxy("lock", level)
     async with lock.hold(**options) as grant:
@@ -64,7 +76,8 @@ async def decorator(turn, level, inner):
 
 async def lease(turn, level, inner):
     async with await turn.cluster.lease(1) as owner:
-        await with_cleanup(turn, None, partial(block, turn, level, inner, lease=owner))
+        with unwinding_on_error(turn):
+            await with_cleanup(turn, None, partial(block, turn, level, inner, lease=owner))
 
 
 async def run(turn, level, inner):
@@ -87,7 +100,8 @@ async def campaign(turn, level, inner):
         await with_cleanup(turn, term, done.wait)
 
     async with election.campaign(on_elected=on_elected, on_lost=on_lost) as candidate:
-        await candidate.wait_elected()
+        with unwinding_on_error(turn):
+            await candidate.wait_elected()
         await done.wait()
     if errors:
         raise errors[0]

@@ -1,15 +1,17 @@
 """The programs of both APIs notice bugs that are planted in close and hand-over."""
 
 import sys
+from functools import partial
 
 import anyio
 import attrs
 import pytest
 
 from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER, drain
-from tests.search.programs import blocking, blocking_endings
+from tests.search.programs import blocking, blocking_endings, forms
 from tests.search.programs.plan import BUSY, NESTED
 from tests.search.programs.run import Wrong, run
+from tests.search.programs.steps import USES, Use
 
 
 def nothing(*_, **_options):
@@ -55,6 +57,22 @@ def test_async_programs_notice(monkeypatch, bug, mishap, noticed):
     plan = attrs.evolve(BUSY, steps=(NESTED,), mishaps=(mishap,))
     with pytest.raises(Wrong, match=noticed):
         [run(seed, plan) for seed in range(60)]
+
+
+@pytest.mark.parametrize("form", [forms.lease, forms.campaign])
+def test_a_section_ends_when_a_nested_form_stops_waiting(monkeypatch, form):
+    """These forms then wait for the cluster to leave their block, which a partition can prolong."""
+
+    async def step(turn):
+        rival = turn.world.operator.cluster
+        async with rival.lock("lock2"), rival.election("election2").lead():
+            with anyio.move_on_after(0.5):
+                await forms.block(turn, "1", partial(form, turn, "2", turn.work))
+        turn.demand(turn.nest[0].is_unwinding, "the section still counts as running")
+
+    monkeypatch.setitem(USES, NESTED, Use(step))
+    plan = attrs.evolve(BUSY, steps=(NESTED,), processes=1, tasks=1, rounds=1)
+    assert run(1, plan).counts["succeeded: step"]
 
 
 @pytest.fixture(scope="module")
