@@ -67,7 +67,11 @@ def advice(system):
     with system.step("correct a mistake that reached all servers"):
         system.run("fm set settings colour blue; kubectl delete pod holder")
         system.upgrade("image.tag=typo")
-        system.run("kubectl delete pod -l app.kubernetes.io/name=folkmoot")
+        # kubectl can wait forever for a deleted pod that the StatefulSet has already replaced.
+        servers = "pods -l app.kubernetes.io/name=folkmoot"
+        system.run(f"kubectl delete {servers} --wait=false")
+        images = f"kubectl get {servers} -o jsonpath='{{.items[*].spec.containers[0].image}}'"
+        until(lambda: system.run(images).split() == [f"{IMAGE}:typo"] * 3)
         system.repair_installation()
         assert system.run("fm get settings colour") == "blue"
 
