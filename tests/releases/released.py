@@ -20,6 +20,7 @@ RELEASES = {
     "af726ab3": Release(6, "0.7.0"),
     "1439c1e0": Release(7, "0.8.0"),
     "42971b1d": Release(8, "0.9.0"),
+    "8299df05": Release(8, "0.9.1"),
 }
 LATEST = [*RELEASES][-1]
 AT_LOWER_LEVELS = [commit for commit, release in RELEASES.items() if release.level < PROGRAM_LEVEL]
