@@ -55,8 +55,6 @@ plugins:
             signature_crossrefs: true
 
 not_in_nav: |
-  histories.md
-  history.md
   examples/*
   clients/*
 
