@@ -159,14 +159,13 @@ class Output:
         *,
         right: Iterable[str] = (),
         empty: str = "",
-        note: str = "",
         essential: int = 6,
     ) -> None:
         """Print rows as a table. `columns` maps each row key to its heading.
 
         JSON output has every key of the rows, and a pipe gets `columns` without headings. The other
-        arguments apply only on a terminal: `right` names the right-aligned columns, `empty` is
-        printed if there are no rows, and `note` is printed below the table.
+        arguments apply only on a terminal: `right` names the right-aligned columns, and `empty` is
+        printed if there are no rows.
 
         A narrow terminal drops columns from the right, but wraps the first `essential` columns
         instead. The default keeps every column of all but wide overviews, because the last column
@@ -187,5 +186,3 @@ class Output:
             last_first = tuple(columns)[essential:][::-1]
             table = FittingTable(columns, cells, right=right, expendable=last_first)
             self.console().print(table)
-            if note:
-                self.line(note)
