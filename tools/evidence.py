@@ -1,9 +1,9 @@
-"""`python -m tools.evidence [NAME ...]`: run the long checks, and update their two pages.
+"""`python -m tools.evidence [NAME ...]`: run the long checks, and record their results.
 
-docs/internals/results.md says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
-`<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.
-A passing result omits the rows that only help to diagnose a failure.
-The row of evidence.md that is marked `<!-- NAME -->` is then derived from that result.
+docs/internals/results.md gives the command of each check, with a link to its output in
+benchmarks/results/checks/NAME.md. That file is replaced by the tables that the command prints,
+whether it passes or fails. A passing result omits the rows that only help to diagnose a failure.
+The row of evidence.md that is marked `<!-- NAME -->` is then derived from that file.
 """
 
 from __future__ import annotations
@@ -24,9 +24,8 @@ from tests.support import sampling
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "internals" / "results.md"
 SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
-BLOCK = re.compile(
-    r"<!-- (?P<name>[\w-]+): python (?P<args>[^\n]+) -->\n(?P<result>.*?)<!-- end", re.S
-)
+OUTPUTS = ROOT / "benchmarks" / "results" / "checks"
+COMMAND = re.compile(r"^Command: `python (?P<args>.+)` .*/checks/(?P<name>[\w-]+)\.md\)", re.M)
 TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
 HEADING = re.compile(r"version (?P<version>\S+), commit .*\*\*(?P<verdict>passed|FAILED)\*\*")
 SUMMARY_ROW = re.compile(r"^(?P<method>\|.*<!-- (?P<name>[\w-]+) --> \|).*$", re.M)
@@ -133,9 +132,14 @@ CAVEATS = {"namespaces": "one fault cost locks in 3 of 11 repeats with 0.9.0"}
 """For a check that passes only sometimes: what the summary adds to its latest result."""
 
 
-def renew(page: Path, name: str, commit: str) -> bool:
-    """Run one check and put its result into the page; tell whether it has passed."""
-    args, began = _blocks(page)[name]["args"], time.monotonic()
+def commands() -> dict[str, str]:
+    """Return the arguments for Python of each check, by its name."""
+    return {one["name"]: one["args"] for one in COMMAND.finditer(PAGE.read_text(encoding="utf-8"))}
+
+
+def renew(path: Path, args: str, commit: str) -> bool:
+    """Run one check and save its result in `path`. Return whether it has passed."""
+    began = time.monotonic()
     command = [sys.executable, *shlex.split(args)]
     environment = os.environ | {sampling.VARIABLE: "1"}
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
@@ -145,20 +149,17 @@ def renew(page: Path, name: str, commit: str) -> bool:
         f"`python {args}`, {time.monotonic() - began:,.0f} s on {os.cpu_count()} cores: "
         f"**{'FAILED' if done.returncode else 'passed'}**.\n"
     )
-    block = _blocks(page)[name]  # again: the page may have been edited meanwhile
     output = done.stdout if done.returncode else without_diagnostics(done.stdout)
-    result = "\n".join(["", heading, *TABLE.findall(output), ""])
-    begin, end = block.span("result")
-    page.write_text(block.string[:begin] + result + block.string[end:], encoding="utf-8")
+    path.write_text("\n".join([heading, *TABLE.findall(output)]), encoding="utf-8")
     return not done.returncode
 
 
-def summarize(summary: str, page: Path) -> str:
-    """Return the summary with each marked row derived from the latest result on the page."""
-    blocks = _blocks(page)
+def summarize(summary: str, outputs: Path) -> str:
+    """Return the summary with each marked row derived from its file in the folder `outputs`."""
 
     def row(match: re.Match[str]) -> str:
-        result = blocks[match["name"]]["result"]
+        path = outputs / f"{match['name']}.md"
+        result = path.read_text(encoding="utf-8") if path.exists() else ""
         heading = HEADING.search(result)
         if heading is None:
             return f"{match['method']} | No result yet | |"
@@ -177,20 +178,16 @@ def summarize(summary: str, page: Path) -> str:
     return SUMMARY_ROW.sub(row, summary)
 
 
-def _blocks(page: Path) -> dict[str, re.Match[str]]:
-    return {one["name"]: one for one in BLOCK.finditer(page.read_text(encoding="utf-8"))}
-
-
 def main() -> int:
-    known = list(_blocks(PAGE))
+    known = commands()
     parser = argparse.ArgumentParser(prog="python -m tools.evidence", description=__doc__)
-    parser.add_argument("names", nargs="*", default=known, help=f"of {', '.join(known)}")
+    parser.add_argument("names", nargs="*", default=[*known], help=f"of {', '.join(known)}")
     names = parser.parse_args().names
     if unknown := set(names) - set(known):
         parser.error(f"there is no check {min(unknown)!r}: take one of {', '.join(known)}")
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
-    failed = [name for name in names if not renew(PAGE, name, commit.strip())]
-    SUMMARY.write_text(summarize(SUMMARY.read_text(encoding="utf-8"), PAGE), encoding="utf-8")
+    failed = [one for one in names if not renew(OUTPUTS / f"{one}.md", known[one], commit.strip())]
+    SUMMARY.write_text(summarize(SUMMARY.read_text(encoding="utf-8"), OUTPUTS), encoding="utf-8")
     print(f"{SUMMARY.relative_to(ROOT)} is written. Failed: {', '.join(failed) or 'none'}.")
     return bool(failed)
 

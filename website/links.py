@@ -43,11 +43,11 @@ def for_repository(page: str, text: str) -> str:
 def for_site(text: str) -> str:
     """Replace the links to docstrings with mkdocstrings cross-references.
 
-    The site has no source files, so other links to the package or its tests become paths.
+    The site has no source files, so links to the package, tests or saved results become paths.
     """
     text = _DOCSTRING.sub(r"[\g<code>][\g<name>]", text)
     text = re.sub(r"\[[^]]+\]\((?:\.\./)+(folkmoot/[^)]+)\)", r"`\1`", text)
-    return re.sub(r"\[([^]]+)\]\((?:\.\./)+(tests/[^)]+)\)", r"\1 (`\2`)", text)
+    return re.sub(r"\[([^]]+)\]\((?:\.\./)+((?:tests|benchmarks)/[^)]+)\)", r"\1 (`\2`)", text)
 
 
 def _source_file(name: str) -> Path:

@@ -1,43 +1,36 @@
-"""The page of evidence shows what a check has printed, also when it has failed."""
-
-from pathlib import Path
+"""The saved results show what a check has printed, also when it has failed."""
 
 import pytest
 
 from folkmoot import __version__
-from tools.evidence import AMOUNTS, BLOCK, PAGE, SUMMARY, SUMMARY_ROW, renew, summarize
+from tools.evidence import AMOUNTS, OUTPUTS, SUMMARY, SUMMARY_ROW, commands, renew, summarize
 
 
-def test_a_failure_replaces_an_earlier_pass(tmp_path: Path) -> None:
-    page, other = tmp_path / "page.md", "<!-- b: python -V -->\nkept\n<!-- end -->\n"
-    program = "print('|', 6 * 7); exit(1)"
-    page.write_text(f'<!-- a: python -c "{program}" -->\npassed\n<!-- end -->\n{other}')
-    assert not renew(page, "a", "abc")
-    assert "passed" not in page.read_text()
-    assert page.read_text().endswith(f"**FAILED**.\n\n| 42\n\n<!-- end -->\n{other}")
+def test_a_failure_replaces_an_earlier_pass(tmp_path):
+    path = tmp_path / "a.md"
+    path.write_text("passed\n")
+    assert not renew(path, """-c "print('|', 6 * 7); exit(1)" """, "abc")
+    assert "passed" not in path.read_text()
+    assert path.read_text().endswith("**FAILED**.\n\n| 42\n")
 
 
 @pytest.mark.parametrize("exit_code", [0, 1])
 def test_only_a_failure_keeps_its_diagnostic_rows(tmp_path, exit_code):
-    page = tmp_path / "page.md"
+    path = tmp_path / "a.md"
     figure, diagnostic = "|  | sessions lost | 0 |", "|  | servers: longest turn, ms | 9 |"
-    program = f"print({figure!r}); print({diagnostic!r}); exit({exit_code})"
-    page.write_text(f'<!-- a: python -c "{program}" -->\n<!-- end -->\n')
-    renew(page, "a", "abc")
-    rows = [line for line in page.read_text().splitlines() if line.startswith("|")]
+    renew(path, f'-c "print({figure!r}); print({diagnostic!r}); exit({exit_code})"', "abc")
+    rows = [line for line in path.read_text().splitlines() if line.startswith("|")]
     assert rows == ([figure, diagnostic] if exit_code else [figure])
 
 
 def test_the_summary_shows_a_failure_that_printed_no_table(tmp_path):
-    page = tmp_path / "page.md"
-    page.write_text("<!-- sim: python -c exit(1) -->\n<!-- end -->\n")
-    renew(page, "sim", "abc")
-    row = summarize("| Simulation <!-- sim --> | 600 seeds | Passed | 0.1.0 |", page)
+    renew(tmp_path / "sim.md", "-c exit(1)", "abc")
+    row = summarize("| Simulation <!-- sim --> | 600 seeds | Passed | 0.1.0 |", tmp_path)
     assert row == f"| Simulation <!-- sim --> | Incomplete | **FAILED** | {__version__} |"
 
 
 def test_the_summary_has_the_latest_result_of_every_check():
     summary = SUMMARY.read_text(encoding="utf-8")
-    checks = {one["name"] for one in BLOCK.finditer(PAGE.read_text(encoding="utf-8"))}
-    assert {one["name"] for one in SUMMARY_ROW.finditer(summary)} == checks == AMOUNTS.keys()
-    assert summarize(summary, PAGE) == summary
+    rows = {one["name"] for one in SUMMARY_ROW.finditer(summary)}
+    assert rows == commands().keys() == AMOUNTS.keys() == {one.stem for one in OUTPUTS.iterdir()}
+    assert summarize(summary, OUTPUTS) == summary
