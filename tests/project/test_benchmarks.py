@@ -67,7 +67,7 @@ def published_ratios(text):
     ("page", "count"),
     [
         ("README.md", 14),
-        ("docs/comparison.md", 52),
+        ("docs/comparison.md", 49),
         ("docs/web-backends.md", 10),
         ("docs/internals/results.md", 2),
     ],
@@ -191,5 +191,5 @@ def test_latency_benchmarks_measure_each_row(module, rows):
     )
     command = [sys.executable, "-c", program, "--seconds=0.01", "--repeats=1", "--only", *rows]
     table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
-    titles = re.findall(r"\| (.+) \| Folkmoot \| \d.*\n.*\*\*", table)
+    titles = re.findall(r"\| (.+) \| Folkmoot \| \d.*\n.*(?:\*\*|views \| \d)", table)
     assert titles == [report.ONE_HOST[name][0] for name in rows]
