@@ -80,7 +80,7 @@ FAULTS = [
 def test_bug_j2_a_machine_that_fails_breaks_its_resource_at_that_entry(
     how: str, text: str, others: int, by_name: bool
 ) -> None:
-    """It used to stop every server at that entry, for good."""
+    """Otherwise the entry would stop every server permanently."""
     log = Log()
     client, other = log.client(), log.client()
     resource, sound = client.open("sum"), client.open("sound")
