@@ -49,6 +49,9 @@ class Search:
             self._run(setup, steps, counts)
         except AssertionError as error:
             return str(error) or "an assertion without a message"
+        except Exception as error:
+            error.add_note(f"The setup was {setup!r}, and the steps were {steps!r}.")
+            raise
         return ""
 
 

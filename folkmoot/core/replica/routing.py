@@ -124,7 +124,7 @@ class Router:
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._throttle = CommandThrottle()
-        self._expiry = SessionExpiry(local.raft)
+        self._expiry = SessionExpiry(local.raft, lambda: space.cluster.own_shortage)
         self.boot_id = b""
         """The ID of the host's current boot, if `now` is measured from that boot and so keeps
         advancing while this server is down. Otherwise empty.

@@ -6,6 +6,9 @@ Pure: no I/O, no clock, no randomness.
 entries. If a state machine's deadline is due and no entry would advance log time past it, the
 leader therefore proposes a TICK entry.
 
+A new leader continues log time from the latest entry, so the time since that entry is lost. While
+any deadline exists, the leader limits this loss with a TICK after TICK_GAP_MAX_MS without entries.
+
 A TICK also corrects the replicated wall time when the leader's clock jumps. This happens even if no
 key has an `expires_at`, or the first such key would be compared with the old time.
 
@@ -17,9 +20,11 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Callable
 
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.raft import Raft
 from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -28,6 +33,10 @@ from folkmoot.core.state.sessions.table import encode_expire
 GRACE_MAX_S = 5.0
 """The longest grace period after a stall. Live clients have made contact by then, and a longer
 period would delay releasing the locks of dead ones.
+"""
+TICK_GAP_MAX_MS = 9000
+"""The longest gap between entries while a machine has a deadline. The manual promises that a leader
+change adds at most 10 seconds to a duration, which leaves a second for the TICK to commit.
 """
 WALL_ERROR_MAX_MS = 100
 """If the replicated wall time differs from the leader's clock by more than this, the leader
@@ -41,8 +50,9 @@ class SessionExpiry:
     - No expiry is proposed while an earlier one is in the log but not yet applied here.
     """
 
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: Raft, shortage: Callable[[], Shortage | None]) -> None:
         self._raft = raft
+        self._shortage = shortage
         self._proposed_to = 0
         """The last log index after the latest expiry or TICK was proposed."""
         self._hold_until = 0
@@ -75,7 +85,7 @@ class SessionExpiry:
             groups = [encode_expire(session_id) for session_id in state.due_sessions(log_now)]
         if unix_ms := self._raft.state.unix_ms():
             groups += self._correct_wall_time(state, unix_ms - log_now)
-        deadline = state.next_deadline()
+        deadline = self._next_tick(state)
         if has_entries or deadline is None or deadline > log_now:
             return groups
         if self._needs_tick(state, deadline):
@@ -109,7 +119,7 @@ class SessionExpiry:
         """Return when the next expiry or TICK will be due, assuming no further input."""
         if not self._raft.is_leader_ready:
             return math.inf
-        times = [self._next_expiry(state), state.next_deadline()]
+        times = [self._next_expiry(state), self._next_tick(state)]
         if times[1] is not None and not self._needs_tick(state, times[1]):
             times.pop()
         at = min((time for time in times if time is not None), default=None)
@@ -122,7 +132,7 @@ class SessionExpiry:
 
         In that case, `deadline` ignores the state machines.
         """
-        first = state.next_deadline() if self._raft.is_leader_ready else None
+        first = self._next_tick(state) if self._raft.is_leader_ready else None
         return first is not None and not self._needs_tick(state, first)
 
     def _correct_wall_time(self, state: Multiplexer, measured: int) -> list[Group]:
@@ -153,6 +163,17 @@ class SessionExpiry:
         if expiry is None or self.is_in_flight(state):
             return None
         return max(expiry, self._hold_until)
+
+    def _next_tick(self, state: Multiplexer) -> int | None:
+        """Return the log time by which the log needs another entry, if any.
+
+        While disk space is short, only a deadline itself needs one. Regular ticks would use up the
+        space that is kept for deletes, and a full server would retry them without end.
+        """
+        deadline, shortage = state.next_deadline(), self._shortage()
+        if deadline is None or (shortage is not None and shortage.supply is Supply.DISK):
+            return deadline
+        return min(deadline, state.time + TICK_GAP_MAX_MS)
 
     def _needs_tick(self, state: Multiplexer, deadline: int) -> bool:
         """Return whether a new entry is needed to trigger a state machine's `deadline`.

@@ -150,6 +150,6 @@ def test_a_stalled_leader_expires_no_session_until_it_could_have_been_renewed():
 def test_a_server_that_was_suspended_grants_its_sessions_a_few_seconds() -> None:
     """It granted them the whole night, and a dead client's lock was held for another one."""
     raft: Any = NewLeader()
-    expiry = SessionExpiry(raft)
+    expiry = SessionExpiry(raft, lambda: None)
     expiry.grant(0.0, 12 * 3600.0)
     assert expiry._hold_until == raft.leader_time(0.0) + GRACE_MAX_S * 1000

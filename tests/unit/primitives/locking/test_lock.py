@@ -154,7 +154,7 @@ async def test_a_timeout_is_decided_in_the_log() -> None:
             cluster.server.advance(1_001)
             await cluster.settle()
             assert await holder_and_waiters(lock(a)) == ("a", [])
-            assert cluster.server.multiplexer.index == index + 1  # no withdrawal
+            assert cluster.server.multiplexer.index == index + 2  # two ticks, but no withdrawal
 
 
 @pytest.mark.parametrize("timeout", [-1, float("nan")])
