@@ -1,16 +1,21 @@
-"""Job store failures, and "run now" requests that cross a change of leader."""
+"""Job store failures, "run now" requests across a change of leader, and a standby's own jobs."""
 
 import queue
 import threading
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED
 from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.base import STATE_RUNNING
 
 from folkmoot.integrations import apscheduler
+from folkmoot.integrations._run_requests import RunRequests
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -29,8 +34,9 @@ class Site:
         self.schedulers, self.ran = [], queue.Queue()
 
     def create(self, store="shared"):
+        url = f"sqlite:///{self.directory}/{store}"
         scheduler = BackgroundScheduler(
-            jobstores={"default": SQLAlchemyJobStore(f"sqlite:///{self.directory}/{store}")},
+            jobstores={"default": SQLAlchemyJobStore(url)} if store else {},
             executors={"default": {"type": "debug"}},
             job_defaults={"misfire_grace_time": 3600},
         )
@@ -51,6 +57,11 @@ class Site:
         with scheduler._jobstores_lock:
             scheduler.pause()
         scheduler.shutdown()
+
+    def private_leader(self):
+        leader = self.start(self.create(None))
+        assert self.runs(leader) == []
+        return leader
 
     def leader_that_ran_daily(self):
         leader = self.create()
@@ -127,3 +138,70 @@ def test_a_private_database_does_not_repeat_a_run(site, restarted, caplog):
         scheduler = site.create("private")
     assert site.runs(site.start(scheduler)) == []
     assert ("skipping" in caplog.text) != restarted
+
+
+def test_the_two_passes_of_a_repeated_hour_are_different_run_times(site):
+    scheduler = site.create(None)
+    requests, store = RunRequests(scheduler), scheduler._create_default_jobstore()
+    due = datetime(2027, 11, 7, 1, 30, tzinfo=ZoneInfo("America/New_York"))
+    job = SimpleNamespace(id="a", next_run_time=due, trigger=SimpleNamespace(interval_length=3600))
+    requests.record(job, is_request=True)
+    assert requests.is_requested(store, job)
+    job.next_run_time = due.replace(fold=1)
+    assert not requests.is_requested(store, job)
+
+
+def add_one_off(scheduler, name="mail"):
+    scheduler.add_job("os:getpid", id=name, name=name, replace_existing=True)
+
+
+def stranded(caplog):
+    return [one for one in caplog.messages if "does not lead" in one]
+
+
+@pytest.mark.parametrize("moment", ["at once", "later"])
+def test_a_standby_reports_its_first_one_off_job(site, caplog, moment):
+    leader = site.private_leader()
+    standby = site.start(site.create(None))
+    if moment == "later":
+        wait_until(site.cluster.election("jobs").candidates)
+    for name in "first", "second":
+        add_one_off(standby, name)
+    wait_until(site.cluster.election("jobs").candidates)
+    (warning,) = stranded(caplog)
+    assert "'first'" in warning
+    assert "shared job store" in warning
+    site.stop(leader)
+    assert site.runs(standby) == ["first", "second"]
+
+
+@pytest.mark.parametrize("job", ["before only_one", "recurring", "in a shared store"])
+def test_a_standby_reports_no_other_job(site, caplog, job):
+    site.private_leader()
+    standby = site.create("shared" if job == "in a shared store" else None)
+    add_one_off(standby)
+    site.start(standby)
+    wait_until(site.cluster.election("jobs").candidates)
+    if job != "before only_one":
+        (add_daily if job == "recurring" else add_one_off)(standby, "other")
+    assert not stranded(caplog)
+
+
+def test_a_sole_scheduler_reports_no_job_before_its_election_or_while_paused(site, caplog):
+    scheduler = site.start(site.create(None))
+    add_one_off(scheduler)
+    assert site.runs(scheduler) == ["mail"]
+    scheduler.pause()
+    add_one_off(scheduler)
+    site.stop(scheduler)
+    wait_until(lambda: site.cluster.election("jobs").leader() is None)
+    assert not stranded(caplog)
+
+
+def test_a_former_leader_reports_a_one_off_job(site, caplog):
+    former = site.private_leader()
+    successor, election = site.start(site.create(None)), site.cluster.election("jobs")
+    election.transfer_to(wait_until(election.candidates)[0].number)
+    wait_until(lambda: successor.state == STATE_RUNNING and election.candidates())
+    add_one_off(former)
+    assert len(stranded(caplog)) == 1

@@ -1,0 +1,11 @@
+"""`python -m tests.search.schedulers`: compare `only_one()` and beat with the plain schedulers."""
+
+import logging
+import sys
+
+from tests.search.schedulers import beats, jobs
+from tests.search.steps import main
+
+if __name__ == "__main__":
+    logging.disable()
+    sys.exit(main(__doc__, (jobs.generate, jobs.run), (beats.generate, beats.run)))

@@ -1,0 +1,48 @@
+"""The integrations run what the plain schedulers run, and the search notices if they do not."""
+
+from datetime import UTC, datetime
+
+import pytest
+from celery import beat
+
+from folkmoot.integrations import apscheduler, celery
+from tests.search.schedulers import beats, jobs
+from tests.search.steps import Search
+from tests.support.sampling import scaled
+
+pytestmark = pytest.mark.every_run
+
+AUTUMN = datetime(2027, 11, 7, 5, 50, tzinfo=UTC)
+"""Ten minutes before the clocks in New York go back."""
+
+
+@pytest.mark.parametrize("first", range(0, scaled(5, 200), 5))
+@pytest.mark.parametrize(("module", "counted"), [(jobs, "runs"), (beats, "tasks sent")])
+def test_random_schedules_run_as_without_an_election(module, counted, first):
+    search = Search(module.generate, module.run, range(first, first + 5))
+    assert not search.failed, search.report()
+    assert search.counts[counted]
+
+
+def jobs_through(actions):
+    job = {"trigger": "interval", "minutes": 5, "misfire_grace_time": 1}
+    setup = {"zone": "America/New_York", "start": AUTUMN, "jobs": {"job": job}, "is_shared": False}
+    return Search(lambda _: (setup, [(one, "job", 5) for one in actions]), jobs.run, [0])
+
+
+@pytest.mark.parametrize("action", ["wait", "slow_claim", "fail_over"])
+def test_jobs_run_in_the_repeated_hour(action):
+    search = jobs_through([action] * 4)
+    assert not search.failed, search.report()
+    assert search.counts["runs"] == 4
+
+
+def test_a_run_that_a_slow_claim_drops_is_found_and_shrunk(monkeypatch):
+    monkeypatch.setattr(apscheduler, "SLOW_S", 60)
+    search = jobs_through(["wait", "fail_over", "slow_claim", "wait"])
+    assert search.shrunk("too few runs")[1] == [("slow_claim", "job", 5)]
+
+
+def test_a_beat_that_records_nothing_is_found(monkeypatch):
+    monkeypatch.setattr(celery.Scheduler, "reserve", beat.Scheduler.reserve)
+    assert Search(beats.generate, beats.run, range(20), stops_early=True).failed
