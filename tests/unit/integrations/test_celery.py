@@ -59,6 +59,20 @@ def test_a_beat_of_the_deployment_before_does_not_have_a_task_sent_twice(tmp_pat
     assert (sent, kept) == ([name], [True, False, True])
 
 
+def test_a_restart_does_not_renew_the_record_of_a_removed_task(tmp_path):
+    app = celery.Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.update(folkmoot_url=str(tmp_path), result_expires=None)
+    beat = Scheduler(app)
+    try:
+        beat._runs.set("removed yesterday", 1.0, ttl=600)
+        beat._runs.set("removed now", 1.0)
+        beat.tick()
+        assert beat._runs.entry("removed yesterday").ttl <= 600
+        assert beat._runs.entry("removed now").ttl == pytest.approx(24 * 3600, abs=600)
+    finally:
+        beat.close()
+
+
 @pytest.mark.parametrize("first", ["celery", "environment", "django"])
 def test_url_precedence(first, monkeypatch, tmp_path):
     values = {"FOLKMOOT_URL": str(tmp_path / "from-django")}
