@@ -21,6 +21,17 @@ def test_every_so_many_seconds_means_the_same_moments_everywhere() -> None:
     assert every.last(at("2026-03-01 12:01")) == at("2026-03-01 12:01")
 
 
+@pytest.mark.parametrize("interval", [0.001, 0.1, 0.3, 1.1, 1 / 3])
+@pytest.mark.parametrize("start", [0, at("2026-03-01 12:00")])
+def test_a_fractional_interval_neither_repeats_nor_skips_an_occurrence(interval, start):
+    every = Every(interval)
+    due = every.after(start)
+    for _ in range(100):
+        assert every.last(due) == due
+        assert every.after(due) - due == pytest.approx(interval, abs=1e-6)
+        due = every.after(due)
+
+
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", ZoneInfo("Asia/Tokyo"), "Mars/Base", "UTC", UTC])
 def test_an_interval_warns_that_it_ignores_a_zone(zone, caplog):
     assert (

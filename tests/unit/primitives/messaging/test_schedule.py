@@ -88,6 +88,23 @@ def test_a_long_job_is_reported_from_outside_any_task(monkeypatch, caplog) -> No
     assert "later occurrences are skipped" in caplog.text
 
 
+def test_short_jobs_at_a_fractional_interval_cause_no_warning(caplog):
+    ran = []
+
+    async def job(firing):
+        ran.append(round(firing.due / 0.3))
+        await anyio.sleep(0.1)
+
+    async def worker():
+        async with folkmoot.open() as cluster:
+            with anyio.move_on_after(4):
+                await cluster.schedule("s", every=0.3).run(job)
+
+    simulate_process(worker)
+    assert ran[:10] == [*range(ran[0], ran[0] + 10)]
+    assert "are skipped" not in caplog.text
+
+
 async def work(ran: list[float], job_s: float = 0.0, **how: bool) -> None:
     """Run a schedule of each minute; only the first job takes time."""
 
