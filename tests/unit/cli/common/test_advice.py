@@ -13,6 +13,17 @@ def test_option_after_cron_expression():
     assert "put options before the other arguments" in done.err
 
 
+@pytest.mark.parametrize("when", ["@daily", "@Hourly", "\t@weekly", "0\t0\t*\t*\t*", "0 0 * * ?"])
+def test_cron_accepts_the_expressions_of_the_library(when):
+    done = cli(["cron", "c", when, "no-such-program"], ExitCode.NOT_FOUND)
+    assert "no-such-program" in done.err
+
+
+@pytest.mark.parametrize("words", [["30", "2", "*", "*", "*", "true"], ["@daily"], ["", "true"]])
+def test_cron_needs_a_quoted_expression_and_a_command(words):
+    assert "in quotes, and a command" in cli(["cron", "c", *words], ExitCode.USAGE).err
+
+
 def test_cron_help_states_the_default_zone():
     assert "The default time zone is UTC" in cli("cron --help").out
 
