@@ -1,5 +1,6 @@
 """`@cluster.exclusive` with a lock for each key."""
 
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -66,3 +67,13 @@ def test_a_key_that_differs_between_processes_is_refused(cluster, key, value):
     visit = cluster.exclusive("user", key=key)(lambda user: None)
     with pytest.raises(folkmoot.UsageError, match="differs between processes"):
         visit(value)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+@pytest.mark.parametrize(("name", "key"), [("bill", "{order.id}"), ("bill/{other}", None)])
+def test_an_annotation_may_name_a_class_that_is_not_defined_yet(cluster, name, key):
+    @cluster.exclusive(name, key=key)
+    def bill(order: Undefined):  # noqa: F821
+        return order.id
+
+    assert bill(ORDER) == 7
