@@ -22,7 +22,10 @@ LEAVES = {
     "    {g}.create_task(fail())",
     "wait_any": "with suppress(folkmoot.OperationTimeout):\n"
     "    await cluster.wait_any(empty_queue, timeout={s})",
+    "thread": "await in_thread({s})",
+    "checking_thread": "await in_thread({s}, then=anyio.from_thread.check_cancelled)",
 }
+THREADS = ("thread", "checking_thread")
 _DEF = "async def {f}(_=None):\n{0}\n"
 _GROUP = _DEF + "async with anyio.create_task_group() as {g}:\n    {g}.start_soon({f})\n{1}"
 BLOCKS = {
@@ -45,11 +48,14 @@ BLOCKS = {
     "worker": _DEF + "async with (await new_queue()).worker({f}, grace=0):\n{1}",
     "campaign": _DEF + "async with new_election().campaign(on_elected={f}):\n{1}",
     "take": "async with (await new_queue({path})).take():\n{0}",
+    "swallow": "with suppress(asyncio.CancelledError):\n{0}",
 }
 TIMERS = {"move_on", "fail_after", "timeout", "wait_for", "lock_ttl"}
 _LEAVES = [*LEAVES, *["sleep"] * 8]
 _BLOCKS = [*BLOCKS, *["finally"] * 4, *["anyio_group"] * 2, "shield", "shield", "move_on"]
-_BLOCKS += ["long_cleanup"]
+_BLOCKS.remove("swallow")  # only in a child's job, because a block that swallows its stop goes on
+_BLOCKS += ["on_change", "on_change", "long_cleanup", "slow_callback", "slow_callback"]
+_BLOCKS += ["child_job", "child_job"]
 
 
 class Statement(NamedTuple):
@@ -58,9 +64,20 @@ class Statement(NamedTuple):
     parts: tuple = ()
 
 
+def block(kind: str, *parts: tuple) -> tuple:
+    """Return a body of one block."""
+    return (Statement(kind, 0, parts),)
+
+
 def make(random: Random, depth: int, blocks: list | None = None) -> tuple:
     """Return a body. Each uses only a few kinds of block, so that they often meet."""
     blocks = blocks or random.sample(_BLOCKS, random.choice((2, 3, 4, 6)))
+
+    def long_wait(*kinds):
+        return (Statement(random.choice(kinds), random.choice((LONG // 4, LONG // 2, LONG))),)
+
+    def other_part():
+        return make(random, random.randrange(depth), blocks)
 
     def statement():
         if depth == 0 or random.random() < 0.25:
@@ -69,10 +86,17 @@ def make(random: Random, depth: int, blocks: list | None = None) -> tuple:
         kind = random.choice(blocks)
         parts = [make(random, depth - 1, blocks)]
         if kind == "long_cleanup":
-            wait = Statement("sleep", random.choice((LONG // 2, LONG)))
-            return Statement("finally", 0, (*parts, (Statement("shield", 0, ((wait,),)),)))
+            cleanup = random.choice((block("shield", long_wait("sleep")), long_wait("sleep")))
+            return Statement("finally", 0, (*parts, cleanup))
+        if kind == "slow_callback":
+            call = block("finally", *parts, long_wait("sleep", "sleep", "thread"))
+            return Statement("on_change", 0, (call, other_part()))
+        if kind == "child_job":
+            job = block("take", random.choice((block("swallow", *parts), *parts)))
+            parent = random.choice(("asyncio_group", "asyncio_group", "gather"))
+            return Statement(parent, 0, (job, other_part()))
         if "{1}" in BLOCKS[kind]:
-            parts.append(make(random, random.randrange(depth), blocks))
+            parts.append(other_part())
         return Statement(kind, random.randint(1, 4) * (kind in TIMERS), tuple(parts))
 
     return tuple(statement() for _ in range(random.choice((1, 1, 1, 2))))

@@ -7,7 +7,7 @@ from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 import folkmoot
-from tests.search.stops.bodies import TICK, TIMERS, lineage
+from tests.search.stops.bodies import THREADS, TICK, TIMERS, lineage
 from tests.search.stops.running import NEVER
 
 CLEANUP = 5 / TICK
@@ -81,7 +81,7 @@ def leaves(run):
 
 
 def is_shielded(run, path):
-    return SHIELD in around(run, path) or statement(run, path).kind == "polling"
+    return SHIELD in around(run, path) or statement(run, path).kind in ("polling", *THREADS)
 
 
 def is_cleanup(run, path):
@@ -130,6 +130,9 @@ def _why_continued(run, path, block):
     return first_true(
         {
             "the body's own race ended then": has_own_reason(run, path, within_tick=True),
+            "the body swallows it": any(
+                one.kind == "swallow" and len(at) >= len(block) for at, one, _ in blocks(run, path)
+            ),
             "a child ended beside a shield": any(is_shielded(run, at) for at in beside),
             "asyncio swallowed the parent's cancellation": any(
                 statement(run, at).kind in SWALLOWING for at in beside
@@ -168,7 +171,13 @@ def _cancelled_cleanup(run, path, stopped):
     is_early = run.spans[path].ended[0] + ROUNDING < stopped[0] + CLEANUP
     if is_orderly and is_early and is_cleanup(run, path):
         is_twice = is_stopped_too(dropwhile(lambda part: part not in ASYNCIO_CHILD, parts))
-        exemptions = refused | {"a child task's block is stopped too": is_twice}
+        exemptions = refused | {
+            "a child task's block is stopped too": is_twice,
+            "a thread raised from check_cancelled()": any(
+                one.error and statement(run, at).kind == "checking_thread"
+                for at, one in leaves(run).items()
+            ),
+        }
         if sys.version_info >= (3, 13):
             failed = (at for at in leaves(run) if statement(run, at).kind == "failed_group")
             exemptions["a failed TaskGroup repeats the cancellation"] = any(
@@ -193,7 +202,11 @@ def _late_work(run, path, stopped):
     def outlasts(ticks):
         return span.ended[0] > max(span.began[0], ticks) + slack(run, path)
 
-    unstoppable = {"in a shield": SHIELD in inside, "in a detached task": inside & UNSTRUCTURED}
+    unstoppable = {
+        "in a shield": SHIELD in inside,
+        "in a thread": statement(run, path).kind in THREADS,
+        "in a detached task": inside & UNSTRUCTURED,
+    }
     background = {"stopped when its block is left": inside & BACKGROUND}
     once = {"asyncio cancels its children once": inside & ASYNCIO_CHILD}
     if FINALLY not in inside and outlasts(stopped[0]):
@@ -246,8 +259,21 @@ def _outcome_of_lock(run):
 
 
 def _miscounted(run):
-    applies = sys.version_info < (3, 13) and "failed_group" in kinds(run)
+    has_failed = "failed_group" in kinds(run) or any(
+        at and statement(run, at).kind == "asyncio_group" and span.error is ExceptionGroup
+        for at, span in run.spans.items()
+    )
+    applies = sys.version_info < (3, 13) and has_failed
     return {"a failed TaskGroup miscounts before Python 3.13": applies}
+
+
+def _repeated_inner_jobs(run, stopped):
+    """Yield the jobs that the body had taken and finished before the stop, but were kept."""
+    for path, span in run.spans.items():
+        if path and statement(run, path).kind == "take" and span.ended < stopped:
+            has_error = any(one.error for at, one in run.spans.items() if at[: len(path)] == path)
+            if not (has_error or path in run.acknowledged or has_own_reason(run, path)):
+                yield Suspect(Fault.REPEATED, path)
 
 
 def suspects(run, stopped):
@@ -266,6 +292,7 @@ def suspects(run, stopped):
         }
         exemptions = _miscounted(run) | {"the stop found an anyio child": found & GROUPS}
         yield Suspect(Fault.REPEATED, (), first_true(exemptions))
+    yield from _repeated_inner_jobs(run, stopped)
     if run.hangs:
         yield Suspect(Fault.HANGS)
     if run.case.role == "lock":
