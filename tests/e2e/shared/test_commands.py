@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import signal
+import subprocess
 import sys
 
 import anyio
@@ -44,6 +45,15 @@ def test_commands_start_a_server_and_status_lists_processes(shared):
         status = json.loads(shared.cli("--json", "status")[1])["shared"]
         assert status["pid"] == shared.server_pid
         assert [client["name"] for client in status["clients"]] == ["web"]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
+def test_a_command_with_two_closed_streams_starts_the_server(shared):
+    assert shared.cli("counter", "n", "add") == (0, "1\n")
+    command = [sys.executable, "-m", "folkmoot", "--url", shared.url, "counter", "n", "add"]
+    done = subprocess.run(["sh", "-c", '"$@" <&- >&-', "sh", *command], stderr=subprocess.PIPE)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert shared.cli("counter", "n") == (0, "2\n")
 
 
 @pytest.mark.slow
