@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import itertools
 import math
 import uuid
 from collections import OrderedDict, defaultdict, deque
@@ -283,6 +284,25 @@ def test_renaming_a_field_never_changes_another(mode, convert, stored, is_rename
     is_paid = is_renamed or Model.model_validate(stored, by_alias=False, by_name=True).is_paid
     for found in read(Model, stored), read(Box[Model | int], {"item": stored}).item:
         assert (found.price, found.is_paid) == (Decimal("19.99"), is_paid)
+
+
+@pytest.mark.parametrize("is_stamp_nested", [False, True])
+def test_a_validator_can_move_a_renamed_field_and_add_a_changing_value(is_stamp_nested):
+    clock = itertools.count(1, 0.001)
+
+    def upgrade(data):
+        order = data.get("order") or {"paid": data["paid"]}
+        stamp = {"read_at": next(clock)}
+        result = {"order": order | stamp} if is_stamp_nested else {"order": order} | stamp
+        return result | {"expires": data["expires"] + next(clock)}
+
+    class Model(BaseModel):
+        order: New
+        expires: float
+        _upgrade = pydantic.model_validator(mode="before")(upgrade)
+
+    found = read(Model, {"paid": True, "expires": 10})
+    assert (found.order.is_paid, int(found.expires)) == (True, 11)
 
 
 def test_a_deep_recursive_model_with_a_validator_is_renamed():
