@@ -5,18 +5,13 @@ import pytest
 from folkmoot.core.cancellation import anyio_scopes, block_scope
 from folkmoot.core.cancellation.block_scope import BlockScope
 from folkmoot.primitives.grants.guard import TaskGuard
-from tests.search.stops.bodies import Statement
+from tests.search.stops.bodies import Statement, block
 from tests.search.stops.rules import Fault
 from tests.search.stops.running import Case
 from tests.search.stops.search import Search, judge, shrink, simulated
 from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.every_run
-
-
-def block(kind, *parts):
-    return (Statement(kind, 0, parts),)
-
 
 SLEEP = (Statement("sleep", 4),)
 CLEANS_UP = block("finally", SLEEP, SLEEP)
@@ -25,7 +20,7 @@ BUGS = {
     Fault.ACKNOWLEDGED: (SHIELDED_PARENT, block_scope, "was_reached", lambda _: False),
     Fault.LATE_CHILD: (SHIELDED_PARENT, anyio_scopes, "children", lambda *_: []),
     Fault.OVERLAPS: (block("on_change", CLEANS_UP, SLEEP), TaskGuard, "claims_around", list),
-    Fault.INTERRUPTED: (CLEANS_UP, BlockScope, "stop", BlockScope.cancel),
+    Fault.INTERRUPTED: (CLEANS_UP, BlockScope, "stop", lambda self, _: self.cancel()),
     Fault.SHIELD_BROKEN: (block("shield", SLEEP), anyio_scopes, "reaches", lambda *_: True),
 }
 
