@@ -262,13 +262,14 @@ def import_(
     string that spells a boolean or number is rejected if the sample has that type and no strings.
     If the sample is three or more objects with identical fields, a value must have those fields.
 
-    --replace refuses a plain file without entries; use `folkmoot clear`, which also deletes owned
-    entries. With --dry-run, it counts the entries that it would remove. A key that another client
-    adds meanwhile may remain. It is not atomic, and --json reports "atomic": false, if the change
+    --replace keeps the entries that sessions and leases own, and their ancestors in a tree. It
+    refuses a plain file without entries; use `folkmoot clear`, which also deletes owned entries.
+    With --dry-run, it counts the entries that it would remove. A key that another client adds
+    meanwhile may remain. It is not atomic, and --json reports "atomic": false, if the change
     exceeds one request or the limit on watch events, if a tree loses nodes, if a set or multimap
-    loses about 100 entries or more, if the entries have 100 or more different expiries, or if a
-    session owns one of the file's keys.
-    It then prints a notice, writes the entries first and deletes the others afterwards.
+    loses about 100 entries or more, if the entries have 100 or more different expiries, or if one
+    of the file's keys is owned. It then prints a notice, writes the entries first and deletes the
+    others afterwards.
 
     --replace changes only the file's resources, and an export omits empty ones. After `export
     --all` or `--prefix`, it therefore names the matching data resources that the file lacks, which

@@ -3,7 +3,9 @@
 import json
 
 import pytest
+from anyio import to_thread
 
+from folkmoot.cli.contents import import_replace
 from folkmoot.cli.contents.import_replace import Replacement
 
 
@@ -53,6 +55,38 @@ def test_replace_survives_a_concurrent_delete(shell, application, monkeypatch):
     monkeypatch.setattr(Replacement, "_commit", delete_first)
     assert replace(shell, {"c": 1}) == (1, True)
     assert application.map("m").keys() == ["c"]
+
+
+@pytest.mark.parametrize("owner", ["session", "lease"])
+def test_replace_keeps_owned_nodes_and_their_ancestors(shell, application, monkeypatch, owner):
+    monkeypatch.setattr(import_replace, "BATCH_ENTRIES", 2)
+    tree = application.tree("m")
+    tree.create("/kept", 1)
+    file = shell("export m")
+    for path in "/a!/x", "/a/b!", "/a/c/d/e", "/a0", "/kept/old":  # "/a!" sorts before "/a/b"
+        tree.create(path, 1, parents=True)
+    owned = {"owned": True} if owner == "session" else {"lease": application.lease(60)}
+    tree.create("/a/b/mine", 1, parents=True, **owned)
+    for options in "--dry-run", "":
+        report = json.loads(shell(f"import - --replace --json {options}", stdin=file))
+        assert report["resources"][0]["removed"] == 8
+    assert [path for path, _ in tree.items()] == ["/a", "/a/b", "/a/b/mine", "/kept"]
+
+
+def test_replace_keeps_an_owned_node_that_is_created_meanwhile(shell, application, monkeypatch):
+    tree, delete = application.tree("m"), Replacement._delete
+    tree.create("/kept", 1)
+    file = shell("export m")
+    tree.create("/a/old", 1, parents=True)
+
+    async def register_first(self, keys):
+        await to_thread.run_sync(lambda: tree.create("/a/mine", 1, owned=True))
+        return await delete(self, keys)
+
+    monkeypatch.setattr(Replacement, "_delete", register_first)
+    report = json.loads(shell("import - --replace --json", stdin=file))
+    assert report["resources"][0]["removed"] == 1
+    assert [path for path, _ in tree.items()] == ["/a", "/a/mine", "/kept"]
 
 
 def test_a_file_larger_than_a_request_is_replaced_in_steps(shell, application):
