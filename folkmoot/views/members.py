@@ -260,6 +260,11 @@ class ClusterView:
         return found[node_id]
 
     @property
+    def has_formed(self) -> bool:
+        """Whether any member that answered knows of a voter."""
+        return any(one.voter for one in self.members)
+
+    @property
     def has_majority(self) -> bool:
         """Whether enough voters answer for one of them to lead."""
         voters = [one for one in self.members if one.voter]

@@ -116,7 +116,7 @@ class Checkup:
                 clock = diagnosis.of_clock(member.status["unix_s"], asked_s, answered_s)
                 more = await self._ask_member(member, timeout_s)
                 self.findings[f"member {member.node_id}"] = [clock, *more]
-        if not any(one.voter for one in view.members):
+        if not view.has_formed:
             self.findings[CLUSTER].append(_not_begun(view))
             return
         for node_id, finding in diagnosis.of_health(view):

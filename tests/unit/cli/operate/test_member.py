@@ -149,6 +149,17 @@ def test_a_refusal_says_nothing_of_an_earlier_request_without_an_answer(
         demote(monkeypatch, [view(5, 40, voter=True)] * 2, [first, BadCommand("refused")])
 
 
+@pytest.mark.parametrize("has_formed", [False, True])
+def test_only_a_cluster_that_has_formed_is_sent_to_recover(monkeypatch, has_formed):
+    status = view(5, 5, voter=True).best
+    rows = [row | {"voter": has_formed} for row in status["members"]]
+    alone = merge(rows, [("m1:1", status | {"role": "follower", "leader": 0, "members": rows})])
+    with pytest.raises(NoLeader) as caught:
+        demote(monkeypatch, [alone] * 2, [])
+    assert ("folkmoot recover" in str(caught.value)) == has_formed
+    assert ("has not formed" in str(caught.value)) != has_formed
+
+
 def test_addresses_of_two_clusters_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a backup that was overwritten with that of an empty cluster: the one with the
     higher term was believed.
