@@ -53,7 +53,7 @@ RequestKey = Annotated[
 Label = Annotated[str, Query(max_length=64, description="Identifies the holder to operators.")]
 Wait = Annotated[float, Query(ge=0, le=WAIT_MAX_S, description="Seconds to wait.")]
 Count = Annotated[int, Query(ge=1, le=1 << 30)]
-Priority = Annotated[int, Query(gt=-(1 << 31), lt=1 << 31, description="Higher goes first.")]
+Priority = Annotated[int, Query(ge=-(1 << 31), le=1 << 31, description="Higher goes first.")]
 LastEventId = Annotated[
     str | None,
     Header(pattern=r"^([0-9]{1,18}(-[0-9]{1,9})?)?$", description="Resume after this event."),
