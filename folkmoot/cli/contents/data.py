@@ -64,8 +64,8 @@ def get(
     """Print the value of KEY. Exits with 1 if the key does not exist.
 
     KEY is a path in a tree, an index in a list, and an element in a set. A multimap gives a list
-    of values. Strings are printed unchanged, and other values as JSON. With --json, the fields
-    are key, value, version and ttl.
+    of values. Strings are printed as text, and other values as JSON, each followed by a newline.
+    With --json, the fields are key, value, version and ttl.
 
     --wait works on maps and values, and exits with 1 when the time is up. A resource that does
     not exist yet is opened as a map unless you pass --kind.

@@ -58,6 +58,9 @@ def watch(
       revision  removed or expired   key  previous value
       revision  resync               followed by a "state" line for each key
 
+    All keys of one write share a revision, so --count can stop within one, and --since then skips
+    its other keys. To see every change, read from one running command instead of a loop.
+
     A resource that does not exist is watched as a map unless you pass --kind. While it is watched,
     no client can use that name for another type.
 
