@@ -23,6 +23,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from folkmoot.core.cancellation.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.unexpanded import log_if_unexpanded
 from folkmoot.core.errors import ConfigError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import running_task
 from folkmoot.core.server.progress_report import Progress
@@ -112,8 +113,10 @@ class Node:
         if credentials is None:
             await check_plain_text(config, has_ports=isinstance(transport, TcpTransport))
         self.transport = transport
+        log_if_unexpanded(config.audit.directory)
         files = self._files
         if files is None:
+            log_if_unexpanded(config.data_dir)
             files = (
                 DirectoryFiles(os.fspath(config.data_dir), Keyring.load(config.storage.keyring))
                 if config.data_dir is not None

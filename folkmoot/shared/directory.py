@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from folkmoot.core.diagnostics.unexpanded import log_if_unexpanded
 from folkmoot.core.errors import StorageError
 from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.shared.layout import SUBDIRECTORY, Layout
@@ -84,6 +85,7 @@ def require_data(root: str) -> None:
 def create(layout: Layout) -> None:
     """Create the directory and its private subdirectory, if they are missing."""
     root, private = Path(layout.root), Path(layout.path)
+    log_if_unexpanded(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not any(root.iterdir()):
         ownership.make_private(root)

@@ -30,10 +30,11 @@ class Warnings(logging.Handler):
         self._options = options
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Print the record as a notice. --json suppresses notices, except those of lost data."""
+        """Print the record as a notice. --json shows only lost data and doubtful directories."""
         event = getattr(record, "folkmoot_event", "")
         is_loss = event == "file_system" and record.levelno >= logging.ERROR
-        (self._options.warn if is_loss else self._options.notice)(record.getMessage())
+        is_urgent = is_loss or event == "directory"
+        (self._options.warn if is_urgent else self._options.notice)(record.getMessage())
 
 
 @contextmanager

@@ -127,10 +127,17 @@ class Options:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
 
     def warn(self, text: str) -> None:
-        """Print a notice of lost data. --json defers it, because an error must be printed alone."""
+        """Print a notice that --json only defers, because an error must be printed alone."""
         self.notice(text)
         if self.json:
             self._warnings.append(f"folkmoot: {typed(text)}\n")
+
+    def warn_if_unexpanded(self, directory: str | os.PathLike[str] | None) -> None:
+        """Warn if the command is about to create a directory with `~` or `$NAME` in its path."""
+        from folkmoot.core.diagnostics.unexpanded import unexpanded_warning
+
+        if warning := unexpanded_warning(directory):
+            self.warn(warning)
 
     def flush_warnings(self) -> None:
         """Print the warnings that --json has deferred."""

@@ -39,6 +39,7 @@ def init(options: Options, file: Path) -> None:
     folkmoot keyring init cluster.keys
     FOLKMOOT_STORAGE_KEYRING=cluster.keys folkmoot server ...
     """
+    options.warn_if_unexpanded(file.parent)
     with _alone_with(file):
         if file.exists():
             raise UsageError(f"{file} already exists; `folkmoot keyring rotate` adds a key to it")

@@ -17,6 +17,7 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.storage.new_cluster import after_option, index_after, warn_of_consequences
+from folkmoot.core.diagnostics.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -129,6 +130,7 @@ def recover(
 
     addresses, config = parse_addresses(address), options.load().node
     index = index_after(options, after, config.storage.keyring)
+    options.warn_if_unexpanded(to)
     result = recover_member(
         options,
         config,
@@ -206,7 +208,8 @@ def _show_result(
     kept, left_out = result.old_data, list(result.left_out)
     data = {"directory": str(directory), "before": str(kept), "left_out": left_out, **warnings}
     text = f"{directory} is the first member of a new cluster; the old data is in {kept}"
-    options.out.show(data, text if options.out.is_terminal else f"{directory}\t{kept}")
+    piped = f"{printable(str(directory))}\t{printable(str(kept))}"
+    options.out.show(data, text if options.out.is_terminal else piped)
     for left in left_out:
         options.notice(f"left out: {left}")
     if result.lost_entries:

@@ -14,6 +14,7 @@ from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.cli.operate.server import check, server_config, server_options
 from folkmoot.cli.storage.new_cluster import after_option, index_after, warn_of_consequences
+from folkmoot.core.diagnostics.printable import printable
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
@@ -189,7 +190,7 @@ def _show_saved(options: Options, file: Path, saved: Saved) -> None:
         if data["key"]:
             text += f", encrypted for key {data['key']}"
     else:
-        text = f"{file}\t{data['index']}\t{data['size_bytes']}"
+        text = f"{printable(str(file))}\t{data['index']}\t{data['size_bytes']}"
     options.applied = "yes"
     options.out.show(data, text)
     for left in saved.left_out:
@@ -305,7 +306,8 @@ def restore(
 
     Takes the same options as `folkmoot server`. Run it for each member with the same
     FILE, member list and --bump, then start the servers. Pass --after DIR on the first
-    member, and the index that it prints on the others.
+    member, and the index that it prints on the others. The data directory must be new or
+    empty. On a volume that has lost+found, use a directory inside it.
 
     The cluster gets a new id once all members have started, and rejects members of the old
     cluster. All sessions and leases are ended, so all locks are free.
@@ -324,6 +326,7 @@ def restore(
     config = _restored_config(options, embedded, given)
     kinds = load_machines(options, machines)
     index = index_after(options, after, config.storage.keyring, decrypt_with)
+    options.warn_if_unexpanded(config.data_dir)
     made = restore_member(
         options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with, after=index
     )
@@ -333,7 +336,7 @@ def restore(
     retry = f"move {made.directory} away, and restore again"
     data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
     data |= warn_of_consequences(options, made.state, index, bump, url=url, retry=retry)
-    text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
+    text = "\t".join(printable(str(data[key])) for key in ("directory", "epoch", "index"))
     if options.out.is_terminal:
         text = (
             f"{data['directory']}: node {data['node_id']} of a new cluster, "

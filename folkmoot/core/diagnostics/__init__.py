@@ -12,6 +12,7 @@ other modules are independent helpers:
     printable         escapes external text, which must pass through it before being displayed
     usage_hints       errors that show the correct way to call the API
     unapplied         warnings about ignored arguments and truncated results
+    unexpanded        the warning about `~` or `$NAME` in the path of a new directory
     internal_members  hides library-only members of public classes
     lease_names       display names of leases
     damage_advice     the remedies for damaged or lost data files
