@@ -10,6 +10,7 @@ other modules are independent helpers:
     loggers           the library's loggers
     reminder          backoff for a warning that repeats
     printable         escapes external text, which must pass through it before being displayed
+    suggestions       quotes other clients' names in suggested commands
     usage_hints       errors that show the correct way to call the API
     unapplied         warnings about ignored arguments and truncated results
     unexpanded        the warning about `~` or `$NAME` in the path of a new directory
