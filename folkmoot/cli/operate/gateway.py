@@ -71,14 +71,14 @@ def gateway(options: Options, /, **flags: Any) -> int:
 
     \b
     Limits. One token can use a quarter of those marked *.
-      Connections (HTTP/1.1)                       8,192
+      Connections (HTTP/1.1), with handshakes      8,192
       Streams*, waiters*                           4,096, 2,048
       Tokens in use, and being verified            256, 32
       Headers, one body, all pending bodies*       32 KiB, 1 MiB, 32 MiB
       Nesting, keys per page                       64, 1,000
       Operations of a transaction, with `fence`    100
       `wait`                                       300 s
-      Time to send a request or to resume reading  15 s
+      Time to send a request or to resume reading  15 s, including a handshake
 
     The recent events of all stream URLs share 32 MiB. Each URL gets from 16 KiB to 1 MiB of that,
     plus 16 KiB and one event. Events that connected readers have yet to read can take 64 MiB more.
