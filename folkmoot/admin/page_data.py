@@ -98,7 +98,7 @@ def _body_fields(body: bytes) -> dict[str, str]:
     raise UsageError("the request body must be a JSON object of Unicode strings and integers")
 
 
-_VIEWER_FIELDS = ("differing", "storage", *UNNAMED)
+_VIEWER_FIELDS = ("storage", *UNNAMED)
 """Status fields that depend on the viewer's permissions (see `AccessControl.censored`), so their
 cached values must not be shown to another viewer.
 """

@@ -99,8 +99,9 @@ def check(
     It also warns if a member is partitioned, drained or low on disk or memory, a resource is
     broken, or a certificate reload failed. It is also critical if the certificate is rejected, no
     member accepts clients, writes are rejected for lack of space, or members' states differ.
-    UNKNOWN means an invalid option or setting, or denied access. It needs no other permission, but
-    with access control on, only administrators see broken resources.
+    UNKNOWN means an invalid option or setting, or denied access. It needs no other permission. With
+    access control on, only administrators get the notes, the warning about broken resources, and
+    the names of resources that differ.
 
     A warning about recent events outlasts its cause by 5 minutes, unless the server restarts.
     Leadership transfers do not count as elections. Lost sessions include those that a client gave

@@ -46,8 +46,9 @@ def doctor(options: Options, /, **given: Any) -> int:
     elections and lost sessions of the last five minutes. It does not measure the round trips of
     clients. For an administrator, or without TLS, it also checks each running member's settings,
     system resources and state machine versions, and reports dead letters, queues whose jobs are
-    failing, and jobs that have kept others waiting for a minute. It warns an administrator of
-    limits and quotas that are 80% used, and of client credentials that expire within 21 days.
+    failing, and jobs that have kept others waiting for a minute. Only an administrator is warned
+    of broken resources, resources that changed when the log was replayed, limits and quotas that
+    are 80% used, and client credentials that expire within 21 days.
 
     With a server's options, it checks settings, memory, swap, the data directory, fsync time,
     certificates, the keyring and host names. Before startup, it also checks ports and the open file

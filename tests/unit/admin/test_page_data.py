@@ -235,7 +235,7 @@ async def test_the_cached_status_is_censored_for_each_caller(
         return real_merge(members, answers)
 
     def censored(_: object, __: object, status: dict[str, Any]) -> dict[str, Any]:
-        return status | {"differing": 0, "storage": status["storage"] | {"directory": "hidden"}}
+        return status | {"storage": status["storage"] | {"directory": "hidden"}}
 
     told: list[dict[str, Any]] = []
     monkeypatch.setattr(page_data, "FRESH_S", 1e9)
@@ -243,10 +243,10 @@ async def test_the_cached_status_is_censored_for_each_caller(
     members = page_data.Members()
     with Conversation(node.server, Caller(LOCAL), 30) as talk:
         await members.look(talk)
-        members._answers[""] = {**told[0], "differing": 1}
+        members._answers[""] = {**told[0], "differing_resources": [{"name": "wages"}]}
         monkeypatch.setattr(AccessControl, "censored", censored)
         await members.look(talk)
-    assert (told[1]["differing"], told[1]["storage"]["directory"]) == (0, "hidden")
+    assert (told[1]["differing_resources"], told[1]["storage"]["directory"]) == ([], "hidden")
 
 
 def test_the_chart_keeps_the_writes_of_a_dead_member_at_their_time() -> None:

@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 import pytest
 
+from folkmoot.core.diagnostics.status import UNNAMED
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica.maintenance import state_comparison
 from folkmoot.core.replica.maintenance.state_comparison import (
@@ -129,6 +130,9 @@ def test_operators_are_told_the_resource_and_the_member() -> None:
     counted = world[1].replica.report.metrics(world.now)
     assert counted["differing"] == 1
     assert "'c0'" not in str(counted)
+    unnamed = [(f"c{i}:1", world[i].replica.report.status(world.now) | UNNAMED) for i in (1, 2, 3)]
+    state, text, _ = problems_of(merge(counted["members"], unnamed), MEASURES)[0]
+    assert (state, text) == (State.CRITICAL, "resources whose state differs between members: 1")
 
 
 def test_the_alarm_ends_with_the_resource_and_with_the_member() -> None:

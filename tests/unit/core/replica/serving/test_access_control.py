@@ -122,11 +122,11 @@ def test_a_reader_of_metrics_gets_the_figures_of_queues_but_not_their_names(worl
     assert ann.ask(FrameType.ADMIN, 1, "largest_queues", ["dead", 1])[1] == DENIED
 
 
-def test_a_client_does_not_hear_which_resources_differ(world) -> None:
+def test_a_client_sees_how_many_resources_differ_but_not_which(world) -> None:
     replica = world.members[1].replica
     said = {"storage": {}, "differing": 1, "differing_resources": [{"name": "wages"}]}
     told = replica.access_control.censored(Caller(world, ANN).connection, said)
-    assert (told["differing"], told["differing_resources"]) == (0, [])
+    assert (told["differing"], told["differing_resources"]) == (1, [])
 
 
 def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining(world) -> None:
