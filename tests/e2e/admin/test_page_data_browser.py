@@ -174,6 +174,26 @@ def check_running_jobs(scene, queue, tmp_path):
 
 
 @pytest.mark.parametrize("scene", [True], indirect=True)
+def test_a_token_saves_values_up_to_the_limit(scene):
+    page, text = scene.page, scene.page.get_by_label("Value as JSON")
+    scene.run("set x k old")
+    scene.go("resource?name=x")
+    page.get_by_label("Token").fill(scene.run("token issue me"))
+    press(page, "Sign in")
+    press(page, "Edit")
+    text.fill('"' + "\\u0001" * 65_000 + '"')  # each byte takes seven in the request
+    press(page, "Save")
+    expect(page.get_by_role("status")).to_contain_text("Saved")
+    press(page, "Edit")
+    expect(text).to_have_value('"' + "\\u0001" * 65_000 + '"')
+    for path, fields, status in [
+        ("'do/set_entry', {}", "{text: 'x'.repeat(3 << 20)}", 413),
+        ("'do/set_entry', {key: 'x'.repeat(100000)}", "{}", 431),
+    ]:
+        assert page.evaluate(f"request({path}, 'POST', {fields}).catch(e => e.status)") == status
+
+
+@pytest.mark.parametrize("scene", [True], indirect=True)
 @pytest.mark.rotating
 def test_the_tokens_permissions_decide(scene):
     page = scene.page
