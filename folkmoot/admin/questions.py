@@ -14,6 +14,7 @@ from typing import Any, Self
 import anyio
 import attrs
 
+from folkmoot.core.diagnostics.suggestions import with_safe_rule
 from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
 from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
@@ -167,7 +168,7 @@ def _value(results: list[Any]) -> Any:
     *_, values, errors = results
     if errors:
         _, code, text, *_ = errors[0]
-        raise from_wire(code, text)
+        raise from_wire(code, with_safe_rule(text))
     return values[0]
 
 

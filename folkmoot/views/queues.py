@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
+from folkmoot.core.diagnostics.suggestions import shell_word
 from folkmoot.core.errors import PermissionDenied
 from folkmoot.views.diagnosis import Finding
 from folkmoot.views.problems import Measure, Problem, Reading, State
@@ -139,7 +139,7 @@ async def _failing_queues(ask: Ask) -> list[Finding]:
 
 
 def _failing(name: str, failures: list[Failure]) -> Finding:
-    last, quoted = failures[-1], shlex.quote(name)
+    last, quoted = failures[-1], shell_word(name)
     text = (
         f"queue {name!r}: at least {len(failures):,} failed attempt(s) in the last "
         f"{FAILURES_WINDOW_S // 60} minutes, most recently job {last.job}: "
@@ -158,7 +158,7 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
         wait = f"({figures['ready']:,}) have waited up to {figures['ready_age']:,.0f} s "
         wait += f"while a job has been running for {figures['running_age']:,.0f} s"
     text = f"queue {name!r}: ready jobs {wait}"
-    quoted = shlex.quote(name)
+    quoted = shell_word(name)
     advice = (
         f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "
         f"the jobs. If one hangs, `folkmoot queue revoke {quoted} JOB --bury` makes it a dead "
@@ -170,10 +170,10 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
 
 
 def _dead(name: str, figures: Mapping[str, float]) -> Finding:
-    command = f"folkmoot queue dead {shlex.quote(name)}"
+    command = f"folkmoot queue dead {shell_word(name)}"
     advice = f"`{command}` shows why. Retry them with `{command} --retry`, or pass `--discard`."
     text = f"queue {name!r} has {figures['dead']:,}"
     if figures["dropped"]:
         text += f", and has dropped {figures['dropped']:,} at its limit"
-        advice += f" To keep more, run `folkmoot configure {shlex.quote(name)} dead_letters=N`."
+        advice += f" To keep more, run `folkmoot configure {shell_word(name)} dead_letters=N`."
     return Finding(State.WARNING, "dead letters", text, advice)

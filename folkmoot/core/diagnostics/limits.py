@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import enum
 import re
-import shlex
 from collections.abc import Iterable
 from typing import ClassVar, NamedTuple
 
@@ -19,6 +18,7 @@ from folkmoot.core.diagnostics.limit_advice import how_to_change
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.diagnostics.sizes import size
 from folkmoot.core.diagnostics.status import LimitReading
+from folkmoot.core.diagnostics.suggestions import shell_word
 from folkmoot.core.diagnostics.trace import TraceEvent
 
 WARNING_PERCENT = 80
@@ -235,7 +235,7 @@ def remedy_for(reading: LimitReading) -> str:
     remedy = LIMITS[reading["limit"]].remedy
     if "CLIENT" in remedy and not reading["client"]:
         remedy = f"`folkmoot doctor` names the client. {remedy}"
-    return re.sub("CLIENT|PREFIX", lambda word: shlex.quote(names[word[0]] or word[0]), remedy)
+    return re.sub("CLIENT|PREFIX", lambda word: shell_word(names[word[0]], word[0]), remedy)
 
 
 @lazy_attrs.frozen
