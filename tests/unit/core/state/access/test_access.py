@@ -267,7 +267,9 @@ def test_the_administrator_cannot_lock_himself_out_and_plain_text_has_no_rights(
 def test_an_offer_is_for_the_same_identity() -> None:
     world = World(door="lock")
     world.root.do(0, "offer", hashlib.sha256(b"s").digest(), 1000, [])
-    assert code(world.as_().do(0, "take_over", world.root.id, b"s", 1000)) == DENIED
+    applied = world.batch(world.as_().group([0, "take_over", [world.root.id, b"s", 1000]]))
+    assert [error[1] for error in applied.results[0].errors] == [DENIED]
+    assert [(one.event, one.identity) for one in applied.audited] == [("denied", ANN)]
 
 
 def test_quota_of_sessions_by_the_narrowest_pattern(world: World) -> None:

@@ -53,6 +53,16 @@ def test_only_administrators_see_and_revoke_the_leases_of_others(world):
     assert world.root.do(0, "revoke_lease", other) is True
 
 
+@pytest.mark.parametrize("command", [[0, "close_lease", []], [LOCK, "acquire", [1, None]]])
+def test_the_use_of_another_identitys_lease_is_audited(world, command):
+    lease = open_lease(world.as_("client/bob"))
+    applied = world.batch(world.as_().group([*command, scope(lease, 7)]))
+    assert [error[1] for error in applied.results[0].errors] == [DENIED]
+    (event,) = applied.audited
+    assert (event.event, event.identity, event.details["lease"]) == ("denied", ANN, lease)
+    world.agree()
+
+
 def test_a_lease_has_only_the_rights_of_its_identity(world):
     bob = world.as_("client/bob")
     assert code(bob.do(LOCK, "acquire", 1, None, fence=scope(open_lease(bob), 7))) == DENIED
