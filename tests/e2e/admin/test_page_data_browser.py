@@ -193,6 +193,21 @@ def test_a_token_saves_values_up_to_the_limit(scene):
         assert page.evaluate(f"request({path}, 'POST', {fields}).catch(e => e.status)") == status
 
 
+@pytest.mark.rotating
+def test_idle_workers_are_no_backlog_and_short_names_stay_whole(scene, cluster, tmp_path):
+    cluster.map("stock/demo").set("k", 1)
+    scene.start("worker", "queue work mail -- true")
+    scene.go("resources")
+    expect(scene.page.get_by_role("row", name="mail")).to_contain_text("1 idle worker")
+    expect(scene.page.locator(".pill.warn")).to_have_count(0)
+    check_layout(scene.page, tmp_path / "resources")
+    name = scene.page.get_by_role("link", name="stock/demo")
+    assert name.evaluate("link => link.getClientRects().length") == 1
+    scene.click("mail")
+    expect(scene.part("Jobs")).to_contain_text("1 idle worker")
+    expect(scene.page.get_by_text("Waiting, in order")).to_have_count(0)
+
+
 @pytest.mark.parametrize("scene", [True], indirect=True)
 @pytest.mark.rotating
 def test_the_tokens_permissions_decide(scene):
