@@ -213,14 +213,18 @@ def allow(options: Options, who: str, what: str, actions: tuple[str, ...]) -> in
 def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
     """Deny actions on WHAT to WHO.
 
-    Denies all actions if none is given. Deny rules override allow rules. Sessions that use a
-    denied permission are ended and lose their watches and locks.
+    Denies all actions if none is given. Deny rules override allow rules. A session that loses
+    `read`, `lock` or `consume` on an open resource is ended, and loses its watches and locks.
+
+    A session or lease that loses `write` on a registry, group or map, but may still read it,
+    continues. Its instances, members and owned keys stay until you run `folkmoot session end ID` or
+    `folkmoot lease revoke NUMBER`.
 
     A name with an invisible character, surrounding space, a wildcard or a trailing / is rejected.
     The command warns if no existing resource matches.
 
     A client whose session is ended continues in a new one, where permitted watches yield Resync and
-    others raise PermissionDenied. A lease that uses the resource ends too. Its grants become
+    others raise PermissionDenied. A lease ends by the same rule. Its grants become
     available when it would have expired; `folkmoot unlock NAME` frees one sooner.
     """
     return _set_rules(options, who, what, actions or ACTIONS, allows=False)
