@@ -31,6 +31,21 @@ NOT_IN_A_CLIENT = (
     "folkmoot.transport.tcp",
 )
 
+ANALYSES = """
+import gc, json, folkmoot.sync
+from folkmoot.core.state.contract.signature import Operation
+from folkmoot.primitives import BUILTIN_MACHINES
+def count():
+    found = {one.function for one in gc.get_objects() if type(one) is Operation}
+    return sum(one.__module__.startswith("folkmoot.primitives.") for one in found)
+counts = [count()]
+with folkmoot.sync.open("memory://") as cluster:
+    cluster.wait_ready()
+    counts.append(count())
+    tables = [table for kind in BUILTIN_MACHINES for table in (kind.commands, kind.queries)]
+    print(json.dumps([[*counts, count()], max(map(len, tables))]))
+"""
+
 WORKER = """
 import sys, folkmoot.sync
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -77,6 +92,12 @@ def test_a_script_that_takes_a_lock_loads_no_server_and_builds_few_classes(url):
     assert set(modules) & set(NOT_IN_A_CLIENT) == set()
     assert len([name for name in modules if name.startswith("folkmoot")]) <= 360
     assert len(built) <= 35, built
+
+
+def test_only_a_server_analyzes_the_built_in_machines():
+    analyzed, wanted = json.loads(subprocess.check_output([sys.executable, "-c", ANALYSES]))
+    assert analyzed[0] == 0
+    assert analyzed[1] == analyzed[2] >= wanted
 
 
 def test_a_running_worker_survives_the_deletion_of_its_installation(url, tmp_path):

@@ -41,8 +41,9 @@ called when the session ends or its client closes this resource. A resource is r
 from __future__ import annotations
 
 import enum
+import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Self, cast
+from typing import Any, ClassVar, Literal, Self, cast
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
@@ -64,6 +65,7 @@ from folkmoot.core.state.contract.decorators import (
     operates,
     query,
 )
+from folkmoot.core.state.contract.deferred import Declaration, DeferredTable, analyzed
 from folkmoot.core.state.contract.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
 from folkmoot.core.state.contract.signature import Operation, Rule, operation_of, rule_of
 
@@ -88,6 +90,7 @@ __all__ = [
     "needs",
     "needs_level",
     "operates",
+    "operations",
     "query",
 ]
 
@@ -190,7 +193,8 @@ class Machine:
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        commands, queries = dict(cls.commands), dict(cls.queries)
+        commands, queries = operations(cls, "commands"), operations(cls, "queries")
+        declare = Declaration if is_built_in(cls) else operation_of
         for name, function in vars(cls).items():
             marked = getattr(function, "folkmoot_operation", None)
             if marked != "command" and hasattr(function, "folkmoot_frees"):
@@ -199,7 +203,7 @@ class Machine:
                     "add @command, or remove @frees"
                 )
             if marked:
-                (commands if marked == "command" else queries)[name] = operation_of(
+                (commands if marked == "command" else queries)[name] = declare(
                     cls.__name__, function
                 )
         cls.commands, cls.queries = commands, queries
@@ -213,17 +217,17 @@ class Machine:
         if cls.settings is cls.folkmoot_settings:
             cls.settings = settings
         cls.folkmoot_settings = settings
-        cls.folkmoot_shapes = {
-            **{name: operation.shape() for name, operation in commands.items()},
-            **{SETTING + name: [1, str(rule)] for name, rule in settings.items()},
-        }
         for flag in ("is_proven", "can_be_tried"):
             if flag not in vars(cls) and declares(cls, flag):
                 setattr(cls, flag, False)
-        cls.folkmoot_shadowed = shadowed_hooks(cls, Machine)
-        for name, default in cls.folkmoot_shadowed.items():
-            if isinstance(default, property) and getattr(cls, name) is default:
-                setattr(cls, name, ASSIGNABLE)
+        shaped = {**commands, **{SETTING + name: rule for name, rule in settings.items()}}
+        if is_built_in(cls):  # tests check its signatures, and that it shadows no hook
+            cls.commands = cast("Any", DeferredTable(commands, analyzed))
+            cls.queries = cast("Any", DeferredTable(queries, analyzed))
+            cls.folkmoot_shapes = cast("Any", DeferredTable(shaped, _shape))
+        else:
+            cls.folkmoot_shapes = {name: _shape(one) for name, one in shaped.items()}
+            _find_shadowed_hooks(cls)
         by_entries = cls.retention is Retention.ENTRIES
         cls.has_record = not by_entries or cls.remainder is not Machine.remainder
 
@@ -580,6 +584,28 @@ class Registry:
             _check_actions(kind)
             machines[kind.type_name] = kind
         return cls(machines, tuple(replaced))
+
+
+def operations(
+    kind: type[Machine], table: Literal["commands", "queries"], base: type[Machine] | None = None
+) -> dict[str, Any]:
+    """Return a copy of a table of the class `kind`, which is being defined, or of one of its bases.
+
+    If `kind` is built in, nothing is analyzed, so the values may be `Declaration` objects.
+    """
+    found = (inspect.getattr_static if is_built_in(kind) else getattr)(base or kind, table)
+    return dict(found.declared if isinstance(found, DeferredTable) else found)
+
+
+def _shape(one: Declaration | Operation | Rule) -> Sequence[Any]:
+    return analyzed(one).shape() if isinstance(one, Declaration | Operation) else [1, str(one)]
+
+
+def _find_shadowed_hooks(kind: type[Machine]) -> None:
+    kind.folkmoot_shadowed = shadowed_hooks(kind, Machine)
+    for name, default in kind.folkmoot_shadowed.items():
+        if isinstance(default, property) and getattr(kind, name) is default:
+            setattr(kind, name, ASSIGNABLE)
 
 
 def hooks_of(machine: Machine) -> Machine:

@@ -26,6 +26,7 @@ from folkmoot.core.state.machine import (
     frees_if,
     needs_level,
     operates,
+    operations,
     query,
 )
 from folkmoot.primitives.base.settings_machine import CHANGES_MAX
@@ -82,12 +83,13 @@ class HistoryMachine(SubscribedMachine):
     """The history's change count and the revision when `_folkmoot_report` last sent PROGRESS."""
 
     def __init_subclass__(cls) -> None:
-        commands, queries = dict(cls.commands), dict(cls.queries)
+        commands, queries = operations(cls, "commands"), operations(cls, "queries")
         if cls.type_name in HISTORY_TYPES:
-            commands["folkmoot_configure"] = HistoryMachine.commands["folkmoot_configure"]
+            of_history = operations(cls, "commands", HistoryMachine)
+            commands["folkmoot_configure"] = of_history["folkmoot_configure"]
         else:
             commands.pop("folkmoot_configure", None)
-            for name in HistoryMachine.queries:
+            for name in operations(cls, "queries", HistoryMachine):
                 queries.pop(name, None)
             cls.folkmoot_setting_rules = {}
             if cls.configuration is _SETTINGS:

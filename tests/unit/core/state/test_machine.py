@@ -10,7 +10,8 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError
-from folkmoot.core.state.contract.signature import Between, Size, rule_of
+from folkmoot.core.state.contract.hooks import shadowed_hooks
+from folkmoot.core.state.contract.signature import Between, Operation, Size, rule_of
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -20,8 +21,10 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
     frees_if,
+    is_built_in,
     query,
 )
+from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.sample_machines import Unsure
 from tests.support.core.scratch import Log
 
@@ -329,3 +332,29 @@ def test_the_registry_refuses_what_does_not_fit_the_retention(
 ) -> None:
     with pytest.raises(UsageError, match=text):
         Registry.of([type("Wrong", (base,), {"type_name": "wrong", **members})])
+
+
+def test_built_in_machines_pass_the_checks_that_their_definition_skips():
+    kinds = [Machine]
+    for kind in kinds:
+        kinds += filter(is_built_in, kind.__subclasses__())
+    assert set(BUILTIN_MACHINES) < set(kinds)
+    for kind in kinds:
+        assert {type(one) for one in (kind.commands | kind.queries).values()} <= {Operation}
+        assert shadowed_hooks(kind, Machine) == kind.folkmoot_shadowed == {}
+        assert all(kind.folkmoot_shapes[name] == one.shape() for name, one in kind.commands.items())
+
+
+@pytest.mark.parametrize("base", BUILTIN_MACHINES)
+def test_a_subclass_of_a_built_in_machine_is_checked_when_it_is_defined(base):
+    with pytest.raises(UsageError, match="missing annotations"):
+
+        class Unannotated(base):
+            @command
+            def extra(self, context, amount): ...
+
+    class Extended(base):
+        count_claims = 0
+
+    assert "count_claims" in Extended.folkmoot_shadowed
+    assert Extended.commands == base.commands
