@@ -31,6 +31,7 @@ from folkmoot.primitives.watching.callbacks import (
 )
 from folkmoot.primitives.watching.watch import Asking
 from folkmoot.sync.background import CALLBACK, AfterFork, Background
+from folkmoot.sync.inbox import Inbox, revision_of
 from folkmoot.sync.proxy import Reader
 from folkmoot.sync.runtime import thread
 
@@ -50,8 +51,9 @@ class _Delivery(Loop):
     def __init__(self, title: str) -> None:
         super().__init__(title)
         self.stream: Any = None
+        self.inbox: Inbox[object] = Inbox()
         self._reading = Asking()
-        self._item: object = None
+        self.item: object = None
         """The event or message that the callback is handling, or None between calls."""
         self._until_stopped = ExitStack()
 
@@ -63,7 +65,7 @@ class _Delivery(Loop):
 
     async def subscribe(self, client: SessionDriver[Any], timeout: Duration | None) -> None:
         if not self.is_closed:
-            reports = stuck_callback_reported(client, self.title, lambda: self._item)
+            reports = stuck_callback_reported(client, self.title, lambda: self.item)
             self._until_stopped.enter_context(reports)
             try:
                 await subscribe(self.stream, client, Deadline(timeout))
@@ -71,11 +73,11 @@ class _Delivery(Loop):
                 self.stream = None  # it may belong to another reader, so `stop` must not close it
                 raise
 
-    async def next(self, client: SessionDriver[Any]) -> object:
-        self._item = None
+    async def read(self, client: SessionDriver[Any]) -> None:
         with self._reading.until_closed():
-            self._item = await next_item(self.stream, client)
-            return self._item
+            if self.inbox.is_empty:
+                self.inbox.fill(await next_item(self.stream, client), self.stream)
+            return
         raise StopAsyncIteration
 
 
@@ -121,7 +123,7 @@ class Callback(Background[_Delivery]):
         loop.stream = self._cluster.make(self._reader._make) if stream is None else stream
         try:
             self._cluster.run(partial(loop.subscribe, self._client, self._timeout))
-            self._revision: int = getattr(loop.stream, "revision", 0)
+            self._revision = revision_of(loop.stream)
             """The revision up to which the callback has handled all events."""
             self._ensure_started(loop)
         except BaseException:
@@ -194,8 +196,11 @@ class Callback(Background[_Delivery]):
             loop.stream = self._reader._continuation(self._revision)  # noqa: SLF001
             opening_of(loop.stream, client).is_established = True
             self._cluster.run(partial(loop.subscribe, client, None))
+        read = partial(loop.read, client)
         while process is thread.this_process() and not loop.is_closed:
-            self._call(loop, self._cluster.run(partial(loop.next, client)))
+            loop.item = loop.inbox.take(self._cluster, read)
+            self._call(loop, loop.item)
+            loop.item, self._revision = None, loop.inbox.revision or 0
 
     def _ended(self, loop: _Delivery) -> None:
         self.error = loop.error
@@ -217,7 +222,6 @@ class Callback(Background[_Delivery]):
                 raise
             if not is_stopped_by_close(session.cluster.client, error):
                 self._log(error)
-        self._revision = getattr(loop.stream, "revision", 0)
 
     def _log(self, error: BaseException) -> None:
         logger.error("%r has failed: %r", self, error, exc_info=error)

@@ -28,6 +28,7 @@ from folkmoot.sync.cluster import (
 )
 from folkmoot.sync.direct.calls import DirectCall, borrow, may_call_directly
 from folkmoot.sync.direct.patches import methods_of
+from folkmoot.sync.inbox import Inbox, revision_of
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.statement import unless_left, watched
 
@@ -177,10 +178,7 @@ class Reader(Generic[A, T]):
         self._make = make
         self._async = cluster.make(make)
         self._process = thread.this_process()
-        self._buffered: tuple[T] | None = None
-        """An item that the event loop has read but the thread has not taken yet. If Ctrl-C
-        interrupts the wait, the next read returns this item.
-        """
+        self._inbox: Inbox[T] = Inbox()
         self._reading: tuple[thread.Call[Any], asyncio.Event] | None = None
         """The call that is currently reading, and an event that is set when it ends."""
         self._is_entered = False
@@ -202,6 +200,7 @@ class Reader(Generic[A, T]):
     def close(self) -> None:
         """Close the reader from any thread, and end any iteration. Idempotent."""
         reader: Any = self._async
+        self._inbox.is_closing = True
         # A forked child must not close its parent's reader.
         if self._process is thread.this_process():
             self._cluster.clean_up(lambda: reader.__aexit__(None, None, None))
@@ -210,14 +209,10 @@ class Reader(Generic[A, T]):
         return self
 
     def __next__(self) -> T:
-        if self._buffered is None:
-            try:
-                self._run(self._read)
-            except StopAsyncIteration:
-                raise StopIteration from None
-        buffered, self._buffered = self._buffered, None
-        assert buffered is not None, f"{self!r} has read nothing"
-        return buffered[0]
+        try:
+            return self._inbox.take(self._cluster, self._read)
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def get(self, *, timeout: Duration | None = None) -> T:
         """Wait for the next item.
@@ -250,14 +245,10 @@ class Reader(Generic[A, T]):
             finally:
                 timer.cancel()
 
-        if self._buffered is None:
-            try:
-                self._run(self._read if timeout_s is None else read)
-            except StopAsyncIteration:
-                raise ClosedError(f"{self!r} was closed") from None
-        buffered, self._buffered = self._buffered, None
-        assert buffered is not None, f"{self!r} has read nothing"
-        return buffered[0]
+        try:
+            return self._inbox.take(self._cluster, self._read if timeout_s is None else read)
+        except StopAsyncIteration:
+            raise ClosedError(f"{self!r} was closed") from None
 
     async def _time_out(self, limit: asyncio.Timeout, timeout_s: float) -> None:
         """Expire `limit` after the timeout, but first let a query in flight finish.
@@ -278,15 +269,17 @@ class Reader(Generic[A, T]):
         # A read that Ctrl-C interrupted keeps running for a moment, and may still buffer an item.
         while self._reading is not None and self._reading[0].is_abandoned:
             await self._reading[1].wait()
-        if self._buffered is not None:
+        if not self._inbox.is_empty:
             return
         reader: Any = self._async
+        if self._inbox.revision is None:
+            self._inbox.revision = revision_of(reader)
         this_read = thread.present_call(), asyncio.Event()
         self._reading = (
             self._reading or this_read
         )  # if another thread is reading, keep its record: the async reader will reject this read
         try:
-            self._buffered = (self._item(await reader.__anext__()),)
+            self._inbox.fill(self._item(await reader.__anext__()), reader)
         finally:
             if self._reading is this_read:
                 self._reading = None

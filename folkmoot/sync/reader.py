@@ -87,7 +87,9 @@ class Messages(Reader[topic.Messages[V], TopicItem[V]], Generic[V]):
     @property
     def revision(self) -> int:
         """The revision read so far. Pass it as `since=` to resume later."""
-        return self._async.revision
+        # In this order, because a first read in another thread may advance the async reader.
+        initial, received = self._async.revision, self._inbox.revision
+        return initial if received is None else received
 
     def _continuation(self, revision: int) -> topic.Messages[V]:
         messages = super()._continuation(revision)

@@ -55,6 +55,7 @@ PORTIONS: Bounds = {
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
     "primitives.grants.lease_claim": {"POLLS_MAX": FEW},
     "primitives.watching.pacing": {"STEP_ITEMS": FEW},
+    "primitives.watching.read_ahead": {"OFFERED_MAX": FEW},
     "primitives.watching.subscription": {"PAGE_MESSAGES": FEW},
     "primitives.base.retained": {"PAGE_BYTES_MAX": BYTES},
     "primitives.maps.map_history": {"BLOCK_CHANGES": FEW, "PAGE_BLOCKS": FEW},

@@ -16,6 +16,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left, bisect_right
 from collections import deque
+from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, cast
@@ -28,7 +29,9 @@ from folkmoot.core.types import Consistency
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.maps.history_machine import HistoryMachine
 from folkmoot.primitives.maps.map_history import Run
+from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, Entry, can_decode_early
 from folkmoot.primitives.watching.reader import Input
 from folkmoot.primitives.watching.subscription_table import KEY, MISSED, Filter
 from folkmoot.primitives.watching.watch import Source, Watch
@@ -157,6 +160,14 @@ class ReplayWatch(Watch[C]):
                 self._replay = Replay(self.source.filter, self._since)
         elif not self._is_cut:
             self._complete = self.revision
+
+    def _read_ahead(self) -> Iterator[Entry[C]]:
+        source, change = self.source, self.source.change
+        if not self._buffer or self._make_batch is not None:
+            return NO_ENTRIES
+        if not (isinstance(source, MapSource) and can_decode_early(source.values)):
+            return NO_ENTRIES
+        return self._make_offer(self._buffer, _SIZE, lambda event: (change(event), self.revision))
 
     def _plan_recovery(self) -> None:
         if self._replay is not None:

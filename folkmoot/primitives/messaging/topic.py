@@ -21,7 +21,7 @@ can occupy up to `bytes` until it is deleted.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from operator import itemgetter
 from types import EllipsisType
@@ -71,6 +71,7 @@ from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.messaging.topic_machine import AGE_MAX_MS, LISTED_MAX, TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 from folkmoot.primitives.watching.callbacks import Callback
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, Entry, ReadsAhead, can_decode_early
 from folkmoot.primitives.watching.subscription import Gap, Subscription
 from folkmoot.primitives.watching.watch import Asking, Resync
 
@@ -251,7 +252,9 @@ class Topic(Proxy, Generic[V]):
             An async context manager and iterator of `Message` objects. A `Resync` whose snapshot is
             a `Gap` reports messages that are no longer retained.
         """
-        return Messages(self._resource, self._make, since, buffer, follow)
+        messages = Messages(self._resource, self._make, since, buffer, follow)
+        messages._can_decode_early = can_decode_early(self._values)  # noqa: SLF001
+        return messages
 
     def on_message(
         self,
@@ -419,7 +422,7 @@ class Topic(Proxy, Generic[V]):
 
 
 @instead(READER)
-class Messages(Generic[V]):
+class Messages(ReadsAhead[TopicItem[V]], Generic[V]):
     """A subscription to a topic, returned by `Topic.subscribe()`.
 
     Only one task can read at a time. Cancelling a read loses no message. A value that cannot be
@@ -437,6 +440,7 @@ class Messages(Generic[V]):
     ) -> None:
         self._reader = Subscription(resource, make, since, buffer, follow=follow)
         self._opening = self._reader.opening
+        self._can_decode_early = False
 
     @property
     def revision(self) -> int:
@@ -470,6 +474,9 @@ class Messages(Generic[V]):
         """
         item = await self._reader.__anext__()
         return Resync(item, item.upto) if isinstance(item, Gap) else item
+
+    def _read_ahead(self) -> Iterator[Entry[TopicItem[V]]]:
+        return self._reader.offer() if self._can_decode_early else NO_ENTRIES
 
     def __repr__(self) -> str:
         return repr(self._reader)

@@ -8,6 +8,7 @@ grows with the data runs in steps, so that it does not block the event loop (`pa
 
 Follow an event through `subscription_table.py`, `feed.py`, `reader.py` and `watch.py`. Then read
 `subscription.py` for topics, and `callbacks.py` for `on_change()` and `on_message()`.
+`read_ahead.py` serves the blocking API.
 
 Within `primitives`, this package may import `base`, `values` and the topic's machine.
 """

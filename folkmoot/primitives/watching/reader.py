@@ -8,9 +8,10 @@ a background `Fetch`. Subclasses say what an overflow does and where to recover 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import IntEnum, StrEnum, auto
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from anyio import CancelScope
@@ -23,6 +24,7 @@ from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.fetch import Fetch
 from folkmoot.primitives.watching.following import successor, wait_until_recreated
 from folkmoot.primitives.watching.pacing import STEP_BYTES
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, OFFERED_MAX, Entry, Offer
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
 from folkmoot.system.context_managers import acyclic_contextmanager
 
@@ -115,6 +117,8 @@ class Reader(Generic[E, T]):
         self._request: SubscribeRequest | None = None
         self._fetch: Fetch[T | None] | None = None
         self._waiter: Waiter[None] | None = None
+        self._open_offer: Offer[T] | None = None
+        """The items that a thread may take. Their events stay buffered until it has."""
         self._is_reading = False
         self._asking = Asking()
         self._opening = Retry(resource.client, NO_DEADLINE, is_established=False)
@@ -139,6 +143,10 @@ class Reader(Generic[E, T]):
 
         The returned function either returns an item, or makes items available to `_pop`.
         """
+        raise NotImplementedError
+
+    def _remove_taken(self, count: int) -> None:
+        """Remove the next `count` events, whose items a thread has taken from an offer."""
         raise NotImplementedError
 
     async def __aenter__(self) -> Self:
@@ -186,6 +194,8 @@ class Reader(Generic[E, T]):
         if self._is_reading:
             advice = f"give it {self._ANOTHER} of its own"
             raise UsageError(f"another task is reading from {self!r}: {advice}")
+        if self._open_offer is not None:
+            self._withdraw_offer()
         self._is_reading = True
         try:
             while self._phase is not CLOSED:
@@ -292,7 +302,27 @@ class Reader(Generic[E, T]):
             self._finish(error)
             return None
 
+    def _make_offer(
+        self, events: Iterable[E], size_of: Callable[[E], int], decode: Callable[[E], Entry[T]]
+    ) -> Iterator[Entry[T]]:
+        """Offer the first few of `events`, which must be those that `_pop` would deliver next."""
+        entries, size_bytes = [], 0
+        for event in islice(events, OFFERED_MAX):
+            if (size_bytes := size_bytes + size_of(event)) > STEP_BYTES:
+                break
+            entries.append(decode(event))
+        if not entries:
+            return NO_ENTRIES
+        self._open_offer = Offer(entries)
+        return self._open_offer.untaken
+
+    def _withdraw_offer(self) -> None:
+        offer, self._open_offer = self._open_offer, None
+        if offer is not None:
+            self._remove_taken(offer.withdraw())
+
     def _drop_buffer(self) -> None:
+        self._withdraw_offer()
         self._buffer.clear()
         self._size_bytes = 0
 

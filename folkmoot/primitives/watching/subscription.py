@@ -19,7 +19,7 @@ on the servers, however many readers it has.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from folkmoot.core import lazy_attrs
@@ -28,6 +28,7 @@ from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import Consistency, integer
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.watching.pacing import ITEM_BYTES, STEP_BYTES
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, Entry
 from folkmoot.primitives.watching.reader import BUFFERING, NOTHING, Input, Reader
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
 from folkmoot.primitives.watching.subscription_table import EVERYTHING
@@ -138,6 +139,17 @@ class Subscription(Reader[Raw, M | Gap]):
         """Make the next read return a `Gap` from revision 0 to `upto`, and continue after it."""
         self._position, self._lost_upto = 0, upto
 
+    def offer(self) -> Iterator[Entry[Any]]:
+        """Offer the messages that are ready, up to any gap. See `ReadsAhead`."""
+        position, ready = self.position, self._page or self._buffer
+        if not ready or ready[0][0] <= position or self._lost_upto > position:
+            return NO_ENTRIES
+        if not self._page and self._missed_upto > position:
+            return NO_ENTRIES
+        return self._make_offer(
+            ready, lambda raw: len(raw[2]), lambda raw: (self._make(*raw), raw[0])
+        )
+
     def _connect(self) -> SubscribeRequest:
         return _MessagesRequest(self._resource, self)
 
@@ -168,6 +180,10 @@ class Subscription(Reader[Raw, M | Gap]):
             self._size_bytes -= len(raw[2]) + self._overhead_bytes
         self._step_bytes += len(raw[2]) + ITEM_BYTES
         return raw
+
+    def _remove_taken(self, count: int) -> None:
+        for _ in range(count):
+            self._position = self._pop_message()[0]
 
     def _next_fetch(self) -> Callable[[], Awaitable[None]] | None:
         if self._phase in BUFFERING and self._missed_upto <= self.position:
@@ -230,6 +246,8 @@ class Subscription(Reader[Raw, M | Gap]):
         """
         if self._phase not in BUFFERING:
             return
+        if self._open_offer is not None:
+            self._remove_taken(self._open_offer.count_taken())
         self._latest = raw[0]
         size_bytes = self._size_bytes + len(raw[2]) + self._overhead_bytes
         is_full = len(self._buffer) >= self._buffer_max or size_bytes > self._bytes_max
@@ -255,5 +273,6 @@ class Subscription(Reader[Raw, M | Gap]):
         self._dropped_upto = 0
 
     def __repr__(self) -> str:
-        state = self._describe_phase()
-        return f"<subscription to {self._resource.name!r}, read up to {self.position}, {state}>"
+        offer, state = self._open_offer, self._describe_phase()
+        position = max(self.position, offer.revision if offer else 0)
+        return f"<subscription to {self._resource.name!r}, read up to {position}, {state}>"

@@ -19,7 +19,7 @@ An initial state, a `Resync` and a listing of several pages are all read at one 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
@@ -35,6 +35,7 @@ from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of
 from folkmoot.primitives.watching.pacing import ITEM_BYTES, to_list
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, Entry, ReadsAhead
 from folkmoot.primitives.watching.reader import BUFFERING, NEW, NOTHING, Input, Reader
 from folkmoot.primitives.watching.reader import Asking as Asking
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
@@ -180,7 +181,7 @@ class _NoGet:
 
 @internal("take", "cut", "end", "source", "get")
 @instead({slip: form for slip, form in READER.items() if slip != "get"})
-class Watch(Reader[WatchEvent, C]):
+class Watch(Reader[WatchEvent, C], ReadsAhead[C]):
     """An async iterator over a resource's changes.
 
     ```python
@@ -200,6 +201,7 @@ class Watch(Reader[WatchEvent, C]):
     """
 
     _ITEMS, _ANOTHER = "changes", "a watch"
+    revision: int
     if not TYPE_CHECKING:
         get = _NoGet()
 
@@ -299,6 +301,13 @@ class Watch(Reader[WatchEvent, C]):
         self._step_bytes += event.size_bytes + ITEM_BYTES
         return self.source.change(event)
 
+    def _read_ahead(self) -> Iterator[Entry[C]]:
+        return NO_ENTRIES  # a `Source` in general may raise, or run the application's code
+
+    def _remove_taken(self, count: int) -> None:
+        for _ in range(count):
+            self._size_bytes -= self._buffer.popleft().size_bytes + self._overhead_bytes
+
     def _next_fetch(self) -> Callable[[], Awaitable[C | None]] | None:
         if self._phase not in BUFFERING:
             return self._recover
@@ -310,6 +319,8 @@ class Watch(Reader[WatchEvent, C]):
         """Buffer an event. If the buffer overflows, stop buffering and recover at a later read."""
         if self._phase not in BUFFERING:
             return
+        if self._open_offer is not None:
+            self._remove_taken(self._open_offer.count_taken())
         self._size_bytes += event.size_bytes + self._overhead_bytes
         if not self._buffer:
             self._most_extra = 0

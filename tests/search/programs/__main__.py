@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from tests.search.programs import blocking, blocking_endings
+from tests.search.programs import blocking, blocking_endings, blocking_readers
 from tests.search.programs.plan import MISHAPS, NESTED, Plan
 from tests.search.programs.run import run
 from tests.search.programs.steps import USES
@@ -74,6 +74,8 @@ def _blocking_suite(rival: blocking.Rival, step: str) -> Suite:
     if step == NESTED:
         return Suite(run_ending, endings, wanted, f"BLOCKING=1 STEP={step}")
     wanted += [*blocking.FAULTS, *(f"succeeded: {name}" for name in blocking.STEPS)]
+    for names in (*blocking_readers.STEPS.values(), blocking_readers.ENDINGS):
+        wanted += [f"reader: {name}" for name in names]
     return Suite(partial(blocking.run, rival), (*blocking.FAULTS, *endings), wanted, "BLOCKING=1")
 
 

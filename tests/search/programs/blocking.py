@@ -33,7 +33,7 @@ import attrs
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync.runtime import thread
-from tests.search.programs import blocking_endings
+from tests.search.programs import blocking_endings, blocking_readers
 from tests.search.programs.run import Wrong
 
 WITHIN_S = 20.0
@@ -128,6 +128,10 @@ class Plan:
     has_rival: bool = False
     has_watch: bool = False
     ending: blocking_endings.Plan | None = None
+    reading: blocking_readers.Plan | None = None
+
+    def only_reading(self) -> Plan:
+        return Plan(steps=(), faults=(), length=0, reading=self.reading)
 
     def only_ending(self) -> Plan:
         return Plan(steps=(), faults=(), length=0, ending=self.ending)
@@ -144,6 +148,7 @@ class Plan:
             has_rival=random.random() < 0.3,
             has_watch=random.random() < 0.15,
             ending=blocking_endings.Plan.draw(random),
+            reading=blocking_readers.Plan.draw(random),
         )
 
 
@@ -293,6 +298,9 @@ class Program:
         elif error is not None and not is_excused:
             self.demand(False, f"{name}, {fault or 'no fault'}: {error!r}")
 
+    def interrupt_at(self, point: int, function: Callable[[], object]) -> None:
+        at_point(point, partial(signal.default_int_handler, signal.SIGINT, None), function)
+
     def with_signal(self, handler: Callable[..., None], step: Callable[[], object]) -> None:
         timer, before = signal.setitimer(signal.ITIMER_REAL, 0), signal.getsignal(signal.SIGALRM)
         signal.signal(signal.SIGALRM, handler)
@@ -393,6 +401,8 @@ class Program:
                 while missing:
                     missing.discard(getattr(watch.get(timeout=WITHIN_S), "key", ""))
         self.audit()
+        if self.plan.reading is not None:
+            blocking_readers.Reading(self, self.plan.reading).perform()
         if self.plan.ending is not None:
             blocking_endings.Ending(self, self.plan.ending).perform()
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 import pytest
 
 from folkmoot.core.session.claim_states import State
-from tests.search.programs import blocking
+from tests.search.programs import blocking, blocking_readers
 from tests.search.programs.blocking import Plan, Program, Rival
 from tests.search.programs.run import Wrong
 from tests.support.sampling import scaled
@@ -34,6 +34,47 @@ def rival() -> Iterator[Rival]:
 def test_programs_find_nothing(rival: Rival) -> None:
     for seed in range(scaled(10, 100)):
         blocking.run(rival, seed)
+
+
+def read(rival: Rival, source: str, form: str, steps: tuple[str, ...], ending: str) -> None:
+    reading = blocking_readers.Plan(source=source, form=form, steps=steps, ending=ending)
+    blocking.run(rival, 0, Plan(steps=(), faults=(), length=0, reading=reading))
+
+
+@pytest.mark.parametrize("source", ["map", "topic"])
+@pytest.mark.parametrize("form", blocking_readers.STEPS)
+def test_a_reader_survives_every_step_and_ending(rival: Rival, source: str, form: str) -> None:
+    for number, ending in enumerate(blocking_readers.ENDINGS):
+        read(rival, source, form, () if number else blocking_readers.STEPS[form], ending)
+
+
+def _keep_offering(reader) -> None:
+    if reader._open_offer is not None:
+        reader._remove_taken(reader._open_offer.count_taken())
+    reader._open_offer = None
+
+
+KEPT_OFFER = "primitives.watching.reader.Reader._withdraw_offer", _keep_offering
+UNCOUNTED = "primitives.watching.read_ahead.Offer.count_taken", lambda _: 0
+UNCHECKED = "sync.inbox._can_skip_loop", lambda _: True
+LOOP_REVISION = "sync.reader.Messages.revision", property(lambda self: self._async.revision)
+
+
+@pytest.mark.parametrize(
+    ("bug", "plan", "noticed"),
+    [
+        (KEPT_OFFER, ("map", "callback", (), "close_reader"), "after close_reader"),
+        (KEPT_OFFER, ("map", "iterator", (), "expire"), "instead of a Resync"),
+        (UNCOUNTED, ("map", "iterator", (), "overflow"), "instead of event"),
+        (UNCHECKED, ("topic", "iterator", ("lose_grant",), "delete"), "without the grant"),
+        (LOOP_REVISION, ("topic", "iterator", ("resume",), "delete"), "resumed at|after reading"),
+    ],
+    ids=["close", "resync", "overflow", "grant", "revision"],
+)
+def test_a_planted_bug_in_reading_ahead_is_noticed(rival, monkeypatch, bug, plan, noticed) -> None:
+    monkeypatch.setattr(f"folkmoot.{bug[0]}", bug[1])
+    with pytest.raises(Wrong, match=noticed):
+        read(rival, *plan)
 
 
 def lend(program: Program, step: str) -> None:
