@@ -11,7 +11,8 @@ import inspect
 import json
 import pkgutil
 from importlib import import_module
-from typing import Any, NamedTuple, is_typeddict
+from types import UnionType
+from typing import Any, NamedTuple, Union, get_origin, is_typeddict
 
 import attrs
 
@@ -42,6 +43,7 @@ TITLES = {
 PAGE_OF_MODULE = {
     "primitives.locking.locks": "lock",
     "primitives.maps.map_types": "map",
+    "primitives.maps.map_watch": "map",
     **{module.removeprefix("folkmoot."): name for name, module in PRIMITIVES.items()},
     "primitives": "shared",
     "core.config": "settings",
@@ -54,7 +56,6 @@ PAGE_OF_MODULE = {
 }
 """The first matching module or package wins. Anything else goes on the cluster page."""
 UNEXPORTED = {
-    "core.client.observers": "StateChanges",
     "core.client.resource": "Call Fence",
     "core.types": "Duration",
     "api.explanation": "Happening LostSession Report",
@@ -63,14 +64,11 @@ UNEXPORTED = {
     "history.picture": "picture",
     "primitives.base.grant_proxy": "HeldDescription Party",
     "primitives.base.waiting": "Waits",
-    "primitives.coordination.group": "Membership",
-    "primitives.locking.locks": "Locks Grants",
+    "primitives.locking.locks": "Grants",
     "primitives.maps.map_types": "MapDescription MapPage MapSnapshot",
-    "primitives.coordination.registry": "Registration",
-    "primitives.messaging.topic": "Messages Consumer",
 }
 """Names that users need but that are in no `__all__`, besides the primitives' record types."""
-SHARED_WITH_KIT = {"Guarded", "ReadOptions", "Watch", "WriteOptions"}
+SHARED_WITH_KIT = {"ReadOptions", "WriteOptions"}
 MACHINE_INTERNALS = {
     "Machine": "commands settings has_record",
     "MachineHarness": " ".join({"choices", *dir(folkmoot.Context)} - {"epoch", "version"}),
@@ -218,6 +216,8 @@ def _page(entry: Entry) -> str:
     if entry.module == "folkmoot.kit" and entry.name not in SHARED_WITH_KIT:
         return "machines"
     home = getattr(entry.value, "__module__", entry.module) + "."
+    if get_origin(entry.value) in (Union, UnionType) and entry.module == "folkmoot":
+        home = folkmoot._HOMES[entry.name] + "."  # noqa: SLF001 - a union does not know its module
     matches = (
         page for name, page in PAGE_OF_MODULE.items() if home.startswith(f"folkmoot.{name}.")
     )

@@ -129,6 +129,7 @@ class HeldDescription:
 
 
 HeldChange = Taken | Freed | Resync[HeldDescription]
+"""An event from the `watch()` of a semaphore, a read-write lock or a custom `kit.Held`."""
 
 
 def held_words(

@@ -6,13 +6,20 @@ import math
 from contextlib import suppress
 from enum import Enum
 from numbers import Real
-from typing import Any, Protocol, TypedDict, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
+
+# Unlike `type[V]`, `TypeForm[V]` (PEP 747) also matches a union or a `Literal`. Each factory has an
+# overload for both, because an older type checker infers nothing from `TypeForm`.
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm as TypeForm
+else:
+    TypeForm = type
 
 T = TypeVar("T")
 

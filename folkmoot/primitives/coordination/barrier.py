@@ -52,6 +52,7 @@ class BarrierDescription:
 
 
 BarrierChange = Gathered | Resync[BarrierDescription]
+"""An event from `Barrier.watch()`."""
 
 
 @instead(

@@ -82,6 +82,7 @@ class _Party:
 
 
 DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
+"""An event from `DoubleBarrier.watch()`."""
 
 
 @instead({"with": "async with barrier:"})

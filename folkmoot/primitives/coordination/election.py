@@ -174,7 +174,9 @@ class CandidateLeft:
 
 
 CandidateChange = CandidateJoined[V] | CandidateLeft | Resync[tuple[Candidate[V], ...]]
+"""An event from `Election.watch_candidates()`."""
 ElectionChange = Elected[V] | Proclaimed[V] | Vacant | Resync[Leader[V] | None]
+"""An event from `Election.watch()`."""
 
 
 def _token(answer: list[int]) -> int:

@@ -51,6 +51,7 @@ class LatchDescription:
 
 
 LatchChange = CountedDown | Resync[LatchDescription]
+"""An event from `Latch.watch()`."""
 
 
 @instead({"with": "await latch.wait()", "async with": "await latch.wait()"})

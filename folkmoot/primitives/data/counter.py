@@ -71,6 +71,7 @@ class CounterDescription:
 
 
 CounterChange = Counted | Resync[int]
+"""An event from `Counter.watch()`."""
 
 
 @instead(

@@ -69,6 +69,7 @@ class ListDescription:
 
 
 ListChange = Inserted[V] | Replaced[V] | Removed[V] | Resync[list[V]]
+"""An event from `List.watch()`."""
 
 
 @instead(

@@ -89,6 +89,7 @@ class Lost:
 
 
 LockChange = Granted | Released | Lost | Resync[LockDescription]
+"""An event from `Lock.watch()`."""
 
 
 @instead(

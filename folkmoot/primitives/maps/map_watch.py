@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
+"""An event from the `watch()` of a map, multimap, value, set, tree, group or registry."""
 
 _WATCHED_BY = {"tree": "path", "multi_map": "key", "registry": "service"}
 """The argument from which these types make a watch's prefix, by appending a separator."""

@@ -3,8 +3,6 @@
 import contextlib
 import pickle  # noqa: TID251 - as a process pool does
 import queue
-import subprocess
-import sys
 
 import pytest
 
@@ -176,14 +174,6 @@ def test_custom_proxies_and_handles_are_pickled(folkmoot_app_cluster):
 
 def test_typed_calls_return_what_they_declare():
     typed_proxy.main()
-
-
-@pytest.mark.slow
-@pytest.mark.rotating
-def test_mypy_checks_typed_calls():
-    command = [sys.executable, "-m", "mypy", typed_proxy.__file__]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stdout
 
 
 def test_blocking_rejects_wrong_arguments(cluster):

@@ -1,7 +1,7 @@
 """A typed program with a custom proxy. It is run and type-checked; an unused ignore is an error."""
 
 # pyright: reportUnnecessaryTypeIgnoreComment=true
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Unpack, assert_type
 
@@ -41,7 +41,7 @@ class Pool(kit.Shared):
         yield await self.double(1)
 
     @asynccontextmanager
-    async def token(self) -> AsyncIterator[int]:
+    async def token(self) -> AsyncGenerator[int, None]:
         async with self.hold() as held:
             yield held.token
 
