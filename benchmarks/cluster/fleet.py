@@ -66,7 +66,12 @@ def _reports(clients: list[subprocess.Popen[str]], *, ask: bool = True) -> dict[
 
 
 def measure(
-    system: System, workers: int, timeout_s: int, observe_s: float, rate: int = TLS_JOINS_PER_S
+    system: System,
+    workers: int,
+    timeout_s: int,
+    observe_s: float,
+    rate: int = TLS_JOINS_PER_S,
+    mode: str = "hold",
 ) -> dict[str, float]:
     """Run one trial on a new cluster."""
     with ExitStack() as stack:
@@ -75,7 +80,7 @@ def measure(
         system.leader()
         clients, each, began = [], WORKERS_PER_PROCESS[system.name], time.monotonic()
         for first in range(0, workers, each):
-            arguments = "hold", min(each, workers - first), timeout_s, first, rate
+            arguments = mode, min(each, workers - first), timeout_s, first, rate
             command = [*system.fleet_client(), *map(str, arguments)]
             clients.append(stack.enter_context(client_process(command)))
             _reports(clients[-1:], ask=False)
@@ -109,12 +114,16 @@ def main() -> int:
     add("--workers", type=int, nargs="+", default=[2000], help="one trial for each size")
     add("--timeout", type=int, default=5, help="session timeout, in seconds")
     add("--rate", type=int, default=TLS_JOINS_PER_S, help="workers that start in each second")
+    add("--unpaced", action="store_true", help="keep that rate even on a saturated host")
     add("--plaintext", action="store_true", help="run without TLS")
     add("--observe", type=float, help="seconds to wait after the kill; default: two timeouts")
     add("--systems", nargs="+", choices=WORKERS_PER_PROCESS, default=WORKERS_PER_PROCESS)
     given = parser.parse_args()
     if min(*given.workers, given.timeout, given.rate) < 1:
         parser.error("--workers, --timeout and --rate must be positive")
+    if given.unpaced and "etcd" in given.systems:
+        parser.error("etcd's workers always pace each other: add --systems folkmoot to --unpaced")
+    mode, observe_s = "burst" if given.unpaced else "hold", given.observe or 2 * given.timeout
     raise_limit()
     logging.getLogger("folkmoot").setLevel(logging.ERROR)
     with tempfile.TemporaryDirectory(prefix="folkmoot-fleet-") as directory, ExitStack() as stack:
@@ -134,9 +143,7 @@ def main() -> int:
         print("|---|" + "--:|" * (2 + len(COLUMNS)), flush=True)
         for workers in given.workers:
             for system in systems:
-                found = measure(
-                    system, workers, given.timeout, given.observe or 2 * given.timeout, given.rate
-                )
+                found = measure(system, workers, given.timeout, observe_s, given.rate, mode)
                 cells = [figure(found[key]) if key in found else "" for key in COLUMNS]
                 print(
                     line(NAMES[system.name], str(given.timeout), f"{workers:,}", *cells), flush=True

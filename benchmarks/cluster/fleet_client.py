@@ -2,7 +2,8 @@
 
 Usage: `python -m benchmarks.cluster.fleet_client ADDRESSES hold COUNT TIMEOUT_S FIRST_NUMBER RATE`.
 It prints a report as JSON once all locks are held, and another for each line of input. It uses TLS
-if FOLKMOOT_TLS_DIRECTORY is set. etcd's side, in etcd_client/, follows the same protocol.
+if FOLKMOOT_TLS_DIRECTORY is set. etcd's side, in etcd_client/, follows the same protocol. With
+`burst` instead of `hold`, which only this side has, the workers do not pace each other.
 """
 
 from __future__ import annotations
@@ -53,10 +54,10 @@ def _lacks_standby(client: Client) -> bool:
     return connector.standby.peer is None and connector.addresses.needs_standby(connector.current)
 
 
-def main(addresses: str, _: str, count: str, timeout_s: str, first: str, rate: str) -> None:
+def main(addresses: str, mode: str, count: str, timeout_s: str, first: str, rate: str) -> None:
     tls = TlsConfig(directory=os.environ.get("FOLKMOOT_TLS_DIRECTORY", ""))
     config = ClientConfig(session_timeout_s=float(timeout_s), tls=tls)
-    with Herd(addresses.split(","), config) as herd:
+    with Herd(addresses.split(","), config, is_paced=mode == "hold") as herd:
         hold_locks(herd, int(count), int(first), int(rate))
         while True:
             report = {"lost": herd.lost.total(), "silence_s": round(herd.silence_s, 2)}

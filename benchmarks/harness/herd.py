@@ -228,7 +228,9 @@ class Connection:
 class Herd:
     """Clients that share a thread and nothing else."""
 
-    def __init__(self, addresses: Sequence[str], config: ClientConfig) -> None:
+    def __init__(
+        self, addresses: Sequence[str], config: ClientConfig, *, is_paced: bool = True
+    ) -> None:
         self.clients: list[Client] = []
         self.connected = 0
         """How many clients are in the state CONNECTED."""
@@ -243,7 +245,7 @@ class Herd:
         self.credentials = Credentials(config.tls.directory) if config.tls.directory else None
         self.poll = select.epoll()
         self.sockets: dict[int, Connection] = {}
-        self._addresses, self._config = addresses, config
+        self._addresses, self._config, self._is_paced = addresses, config, is_paced
         self._random = random.Random()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._starting = deque[Client]()
@@ -309,6 +311,7 @@ class Herd:
                 heapq.heappop(timers)[2]()
 
     def _start_clients(self) -> None:
-        for _ in range(min(STARTS_MAX, len(self._starting))):
+        waiting = len(self._starting)
+        for _ in range(min(STARTS_MAX, waiting) if self._is_paced else waiting):
             (client := self._starting.popleft()).core.start()
             client.turn(time.monotonic())

@@ -211,6 +211,21 @@ async def test_a_thousand_half_handshakes(
     assert len(caplog.messages) < 10
 
 
+async def test_silent_peers_keep_no_client_and_no_member_out(
+    node: Node, own: Path, caplog: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(handshakes, "HANDSHAKES_MAX", 5)
+    monkeypatch.setattr(handshakes, "HANDSHAKE_TIMEOUT_S", 3600)
+    for address, uri in (node.client_address, ANNA), (node.peer_address, NODE):
+        with contextlib.ExitStack() as stack:
+            silent = [stack.enter_context(raw_connection(address)) for _ in range(6)]
+            await anyio.to_thread.run_sync(drain, silent[0])  # evicted, so the table is full
+            async with tcp.TcpTransport(credentials=Credentials(forge(own, [uri]))) as peer:
+                await peer.connect(address, Notes(), frame_bytes_max=99)
+                await anyio.to_thread.run_sync(drain, silent[1])
+    assert "5 TLS handshakes are in progress" in caplog.text
+
+
 async def test_a_flood_does_not_displace_another_origin(
     monkeypatch: pytest.MonkeyPatch, caplog: Log
 ) -> None:
