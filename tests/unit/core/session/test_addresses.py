@@ -76,6 +76,15 @@ def test_in_every_other_round_the_told_address_is_the_leader() -> None:
     assert fail(addresses, 14).replace("a", "") == "zwzxzyz"
 
 
+def test_a_former_address_of_the_leader_is_not_preferred():
+    addresses = addresses_of("a")
+    present = served(addresses, members=list("xyz"))
+    addresses.update_leader(present, 10.0, 2, "z")
+    addresses.update_members(present, list("wxy"))
+    addresses.begin_search(present, 10.0, 0.0)
+    assert sorted(fail(addresses, 14).replace("a", "")[:3]) == list("wxy")
+
+
 def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round() -> None:
     addresses = addresses_of("a")
     present = served(addresses, members=list("xyz"))
