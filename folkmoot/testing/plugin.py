@@ -341,6 +341,7 @@ def _forget_output(item: pytest.Function) -> None:
 
 def _simulate(item: pytest.Function) -> None:
     """Run the test once per seed. On failure, add the command that replays that seed."""
+    from folkmoot.core.util.signatures import signature_of
     from folkmoot.testing import simulate
 
     marker = item.get_closest_marker("folkmoot")
@@ -349,7 +350,7 @@ def _simulate(item: pytest.Function) -> None:
     except TypeError:
         pytest.fail(f"write @pytest.mark.folkmoot(seeds=50, first=0), not {marker}", pytrace=False)
     only = item.config.getoption("--folkmoot-seed")
-    wanted = inspect.signature(item.obj).parameters
+    wanted = signature_of(item.obj).parameters
     arguments = {name: value for name, value in item.funcargs.items() if name in wanted}
     for seed in seeds if only is None else [only]:
 

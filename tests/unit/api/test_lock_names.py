@@ -77,3 +77,4 @@ def test_an_annotation_may_name_a_class_that_is_not_defined_yet(cluster, name, k
         return order.id
 
     assert bill(ORDER) == 7
+    cluster.map("orders").on_change(bill).close()

@@ -15,6 +15,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.util.signatures import signature_of
 
 _OPTIONAL = frozenset(
     {"count_claims", "draft", "events_of", "hand_over", "has_claim", "held_up", "is_before"}
@@ -93,7 +94,7 @@ def _implements(kind: type, name: str, default: Any) -> bool:
     if not isinstance(own, FunctionType):
         return callable(getattr(kind, name))
     try:
-        inspect.signature(own, follow_wrapped=False).bind(*range(default.__code__.co_argcount))
+        signature_of(own, follow_wrapped=False).bind(*range(default.__code__.co_argcount))
     except TypeError:
         return False
     return not hasattr(own, "folkmoot_operation")
