@@ -36,6 +36,11 @@ def create(base, setup, url, sent):
         def apply_entry(self, entry, producer=None):
             sent.append(entry.name)
 
+        def is_due(self, entry):
+            # Once a crontab has run in a repeated hour, Celery finds it due at every tick. Two
+            # sends show that, and more would starve the other tasks in an arbitrary order.
+            return (False, 1) if sent.count(entry.name) == 2 else super().is_due(entry)
+
     app = Celery("shop", broker="memory://", set_as_current=False)
     entries = {
         f"task {number}": {
@@ -64,6 +69,7 @@ def run(setup, steps, counts):
                 problem = f"other tasks were sent\n{found} instead of {wanted} at {now}"
                 assert sorted(found) == sorted(wanted), problem
                 counts.update({"tasks sent": len(found), "failovers": int(is_replaced)})
+                counts["repeated by Celery too"] += len(wanted) - len(set(wanted))
                 found.clear()
                 wanted.clear()
         finally:
@@ -72,5 +78,5 @@ def run(setup, steps, counts):
 
 def send_due_tasks(scheduler):
     scheduler._heap = None  # its order is stale after a jump of the clock
-    for _ in range(TASKS + 1):
+    for _ in range(3 * TASKS):
         scheduler.tick()
