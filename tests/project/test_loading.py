@@ -32,17 +32,22 @@ NOT_IN_A_CLIENT = (
 )
 
 ANALYSES = """
-import gc, json, folkmoot.sync
+import contextlib, gc, json, folkmoot.sync
 from folkmoot.core.state.contract.signature import Operation
 from folkmoot.primitives import BUILTIN_MACHINES
+def is_analyzed(operation):
+    with contextlib.suppress(AttributeError):
+        return Operation.parameters.__get__(operation) is not None
 def count():
-    found = {one.function for one in gc.get_objects() if type(one) is Operation}
+    operations = [one for one in gc.get_objects() if type(one) is Operation]
+    found = {one.function for one in operations if is_analyzed(one)}
     return sum(one.__module__.startswith("folkmoot.primitives.") for one in found)
 counts = [count()]
 with folkmoot.sync.open("memory://") as cluster:
     cluster.wait_ready()
     counts.append(count())
     tables = [table for kind in BUILTIN_MACHINES for table in (kind.commands, kind.queries)]
+    assert all(one.name for table in tables for one in table.values())
     print(json.dumps([[*counts, count()], max(map(len, tables))]))
 """
 

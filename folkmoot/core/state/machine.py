@@ -41,9 +41,9 @@ called when the session ends or its client closes this resource. A resource is r
 from __future__ import annotations
 
 import enum
-import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Self, cast
+from functools import cached_property
+from typing import Any, ClassVar, Self, cast
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
@@ -65,7 +65,6 @@ from folkmoot.core.state.contract.decorators import (
     operates,
     query,
 )
-from folkmoot.core.state.contract.deferred import Declaration, DeferredTable, analyzed
 from folkmoot.core.state.contract.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
 from folkmoot.core.state.contract.signature import Operation, Rule, operation_of, rule_of
 
@@ -90,7 +89,6 @@ __all__ = [
     "needs",
     "needs_level",
     "operates",
-    "operations",
     "query",
 ]
 
@@ -118,6 +116,23 @@ class Retention(enum.Enum):
     """`snapshot()` and `restore()` carry the whole state. The default, suited to small states."""
     ENTRIES = "entries"
     """The state is a set of items, each owned by a log entry and rebuilt by `restore_item()`."""
+
+
+class _Shapes:
+    """A class attribute that computes `folkmoot_shapes` at its first use."""
+
+    def __init__(self, commands: Mapping[str, Operation], settings: Mapping[str, Rule]) -> None:
+        self._commands, self._settings = commands, settings
+
+    def __get__(self, instance: object, owner: type) -> dict[str, Sequence[Any]]:
+        return self.table
+
+    @cached_property
+    def table(self) -> dict[str, Sequence[Any]]:
+        return {
+            **{name: operation.shape() for name, operation in self._commands.items()},
+            **{SETTING + name: [1, str(rule)] for name, rule in self._settings.items()},
+        }
 
 
 class Machine:
@@ -193,8 +208,9 @@ class Machine:
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        commands, queries = operations(cls, "commands"), operations(cls, "queries")
-        declare = Declaration if is_built_in(cls) else operation_of
+        is_ours = is_built_in(cls)  # then only servers need the analysis, and tests check the class
+        analyze = Operation.deferred if is_ours else operation_of
+        commands, queries = dict(cls.commands), dict(cls.queries)
         for name, function in vars(cls).items():
             marked = getattr(function, "folkmoot_operation", None)
             if marked != "command" and hasattr(function, "folkmoot_frees"):
@@ -203,7 +219,7 @@ class Machine:
                     "add @command, or remove @frees"
                 )
             if marked:
-                (commands if marked == "command" else queries)[name] = declare(
+                (commands if marked == "command" else queries)[name] = analyze(
                     cls.__name__, function
                 )
         cls.commands, cls.queries = commands, queries
@@ -217,17 +233,15 @@ class Machine:
         if cls.settings is cls.folkmoot_settings:
             cls.settings = settings
         cls.folkmoot_settings = settings
+        shapes: Any = _Shapes(commands, settings)
+        cls.folkmoot_shapes = shapes if is_ours else shapes.table
         for flag in ("is_proven", "can_be_tried"):
             if flag not in vars(cls) and declares(cls, flag):
                 setattr(cls, flag, False)
-        shaped = {**commands, **{SETTING + name: rule for name, rule in settings.items()}}
-        if is_built_in(cls):  # tests check its signatures, and that it shadows no hook
-            cls.commands = cast("Any", DeferredTable(commands, analyzed))
-            cls.queries = cast("Any", DeferredTable(queries, analyzed))
-            cls.folkmoot_shapes = cast("Any", DeferredTable(shaped, _shape))
-        else:
-            cls.folkmoot_shapes = {name: _shape(one) for name, one in shaped.items()}
-            _find_shadowed_hooks(cls)
+        cls.folkmoot_shadowed = {} if is_ours else shadowed_hooks(cls, Machine)
+        for name, default in cls.folkmoot_shadowed.items():
+            if isinstance(default, property) and getattr(cls, name) is default:
+                setattr(cls, name, ASSIGNABLE)
         by_entries = cls.retention is Retention.ENTRIES
         cls.has_record = not by_entries or cls.remainder is not Machine.remainder
 
@@ -584,28 +598,6 @@ class Registry:
             _check_actions(kind)
             machines[kind.type_name] = kind
         return cls(machines, tuple(replaced))
-
-
-def operations(
-    kind: type[Machine], table: Literal["commands", "queries"], base: type[Machine] | None = None
-) -> dict[str, Any]:
-    """Return a copy of a table of the class `kind`, which is being defined, or of one of its bases.
-
-    If `kind` is built in, nothing is analyzed, so the values may be `Declaration` objects.
-    """
-    found = (inspect.getattr_static if is_built_in(kind) else getattr)(base or kind, table)
-    return dict(found.declared if isinstance(found, DeferredTable) else found)
-
-
-def _shape(one: Declaration | Operation | Rule) -> Sequence[Any]:
-    return analyzed(one).shape() if isinstance(one, Declaration | Operation) else [1, str(one)]
-
-
-def _find_shadowed_hooks(kind: type[Machine]) -> None:
-    kind.folkmoot_shadowed = shadowed_hooks(kind, Machine)
-    for name, default in kind.folkmoot_shadowed.items():
-        if isinstance(default, property) and getattr(kind, name) is default:
-            setattr(kind, name, ASSIGNABLE)
 
 
 def hooks_of(machine: Machine) -> Machine:

@@ -17,15 +17,7 @@ from typing import Annotated, Any
 
 from folkmoot.core.errors import BadCommand, ConfigError
 from folkmoot.core.state.contract.signature import Count
-from folkmoot.core.state.machine import (
-    Context,
-    Machine,
-    QueryContext,
-    command,
-    operates,
-    operations,
-    query,
-)
+from folkmoot.core.state.machine import Context, Machine, QueryContext, command, operates, query
 
 Changes = Mapping[str, Any]
 CHANGES_MAX = 16
@@ -44,9 +36,8 @@ class ConfigurableMachine(Machine):
     def __init_subclass__(cls) -> None:
         # `Machine` inherits commands and queries from the first base class only, so add this
         # mixin's explicitly.
-        mixin = ConfigurableMachine
-        cls.commands = operations(cls, "commands", mixin) | operations(cls, "commands")
-        cls.queries = operations(cls, "queries", mixin) | operations(cls, "queries")
+        cls.commands = {**ConfigurableMachine.commands, **cls.commands}
+        cls.queries = {**ConfigurableMachine.queries, **cls.queries}
         super().__init_subclass__()
 
     @command

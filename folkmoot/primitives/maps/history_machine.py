@@ -26,7 +26,6 @@ from folkmoot.core.state.machine import (
     frees_if,
     needs_level,
     operates,
-    operations,
     query,
 )
 from folkmoot.primitives.base.settings_machine import CHANGES_MAX
@@ -83,13 +82,12 @@ class HistoryMachine(SubscribedMachine):
     """The history's change count and the revision when `_folkmoot_report` last sent PROGRESS."""
 
     def __init_subclass__(cls) -> None:
-        commands, queries = operations(cls, "commands"), operations(cls, "queries")
+        commands, queries = dict(cls.commands), dict(cls.queries)
         if cls.type_name in HISTORY_TYPES:
-            of_history = operations(cls, "commands", HistoryMachine)
-            commands["folkmoot_configure"] = of_history["folkmoot_configure"]
+            commands["folkmoot_configure"] = HistoryMachine.commands["folkmoot_configure"]
         else:
             commands.pop("folkmoot_configure", None)
-            for name in operations(cls, "queries", HistoryMachine):
+            for name in HistoryMachine.queries:
                 queries.pop(name, None)
             cls.folkmoot_setting_rules = {}
             if cls.configuration is _SETTINGS:

@@ -70,7 +70,6 @@ from folkmoot.core.state.machine import (
     is_built_in,
     needs,
     needs_level,
-    operations,
     query,
 )
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded, unordered_items
@@ -212,12 +211,11 @@ class MapMachine(HistoryMachine):
 
     def __init_subclass__(cls) -> None:
         is_map = cls.type_name == MapMachine.type_name
-        of_map = operations(cls, "commands", MapMachine)
-        offered = of_map if is_map else _INHERITED_COMMANDS | cls.folkmoot_adopts
+        offered = MapMachine.commands if is_map else _INHERITED_COMMANDS | cls.folkmoot_adopts
         cls.commands = {
             name: operation
-            for name, operation in (of_map | operations(cls, "commands")).items()
-            if name in offered or operation is not of_map.get(name)
+            for name, operation in {**MapMachine.commands, **cls.commands}.items()
+            if name in offered or operation is not MapMachine.commands.get(name)
         }
         super().__init_subclass__()
 

@@ -5,8 +5,7 @@ Pure: no I/O, no clock, no randomness.
 Start with `Machine` in core/state/machine.py, which re-exports the decorators and contexts. A
 subclass marks its operations with `decorators.py`. When the class is defined, `signature.py` turns
 their annotations into argument checks, and `hooks.py` finds the members that merely share a hook's
-name. For built-in machines, `deferred.py` leaves the analysis to the servers. Each operation
-receives one of the interfaces in `contexts.py`.
+name. Each operation then receives one of the interfaces in `contexts.py`.
 
 Applications' machines depend on these names, so they must stay compatible.
 """

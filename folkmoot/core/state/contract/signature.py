@@ -350,6 +350,22 @@ class Operation:
     That happens for every snapshot that a server receives, and very often in tests.
     """
 
+    @classmethod
+    def deferred(cls, _owner: str, function: Callable[..., object]) -> Operation:
+        """Like `operation_of`, but the signature is analyzed when a field first needs it."""
+        operation = object.__new__(cls)
+        object.__setattr__(operation, "function", function)
+        return operation
+
+    if not typing.TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            if name in self.__slots__ and name != "function":
+                analyzed = operation_of(self.function.__module__, self.function)
+                for field in attrs.fields_dict(Operation):
+                    object.__setattr__(self, field, getattr(analyzed, field))
+            return object.__getattribute__(self, name)
+
     def under(self, limits: LimitsConfig) -> Operation:
         """Return the operation with its checks compiled for a cluster with these limits."""
         for known, operation in self.made:
