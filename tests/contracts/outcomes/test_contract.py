@@ -27,7 +27,7 @@ NO_ROW = {
     "starts or stops a client or server": "Cluster.start Cluster.close Node.stop Node.wait_stopped",
     "is a part of the row of a block, worker or campaign": """Campaign.start Campaign.close
         Campaign.resign Worker.start Worker.close Queue.run Schedule.run Grant.body_ended
-        Task.body_ended Task.load""",
+        Guarded.obtain Task.body_ended Task.load""",
 }
 
 
