@@ -23,7 +23,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from folkmoot.core.cancellation.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.diagnostics.unexpanded import log_if_unexpanded
+from folkmoot.core.diagnostics.unapplied import log_if_unexpanded
 from folkmoot.core.errors import ConfigError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import running_task
 from folkmoot.core.server.progress_report import Progress

@@ -14,7 +14,7 @@ from typing import Any, Self
 import anyio
 import attrs
 
-from folkmoot.core.diagnostics.suggestions import with_safe_rule
+from folkmoot.core.diagnostics.printable import with_safe_rule
 from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
 from folkmoot.core.protocol.client_frames import (
     DIRECTORY,

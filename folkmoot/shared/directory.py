@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from folkmoot.core.diagnostics.unexpanded import log_if_unexpanded
+from folkmoot.core.diagnostics.unapplied import log_if_unexpanded
 from folkmoot.core.errors import StorageError
 from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.shared.layout import SUBDIRECTORY, Layout

@@ -341,7 +341,7 @@ def _forget_output(item: pytest.Function) -> None:
 
 def _simulate(item: pytest.Function) -> None:
     """Run the test once per seed. On failure, add the command that replays that seed."""
-    from folkmoot.core.util.signatures import signature_of
+    from folkmoot.core.state.contract.signature import signature_of
     from folkmoot.testing import simulate
 
     marker = item.get_closest_marker("folkmoot")

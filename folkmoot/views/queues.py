@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
-from folkmoot.core.diagnostics.suggestions import shell_word
+from folkmoot.core.diagnostics.printable import shell_word
 from folkmoot.core.errors import PermissionDenied
 from folkmoot.views.diagnosis import Finding
 from folkmoot.views.problems import Measure, Problem, Reading, State

@@ -134,7 +134,7 @@ class Options:
 
     def warn_if_unexpanded(self, directory: str | os.PathLike[str] | None) -> None:
         """Warn if the command is about to create a directory with `~` or `$NAME` in its path."""
-        from folkmoot.core.diagnostics.unexpanded import unexpanded_warning
+        from folkmoot.core.diagnostics.unapplied import unexpanded_warning
 
         if warning := unexpanded_warning(directory):
             self.warn(warning)

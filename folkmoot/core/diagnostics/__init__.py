@@ -10,10 +10,8 @@ other modules are independent helpers:
     loggers           the library's loggers
     reminder          backoff for a warning that repeats
     printable         escapes external text, which must pass through it before being displayed
-    suggestions       quotes other clients' names in suggested commands
     usage_hints       errors that show the correct way to call the API
-    unapplied         warnings about ignored arguments and truncated results
-    unexpanded        the warning about `~` or `$NAME` in the path of a new directory
+    unapplied         warnings about ignored arguments, truncated results and unexpanded paths
     internal_members  hides library-only members of public classes
     lease_names       display names of leases
     damage_advice     the remedies for damaged or lost data files

@@ -15,10 +15,9 @@ from typing import ClassVar, NamedTuple
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.limit_advice import how_to_change
-from folkmoot.core.diagnostics.printable import printable
+from folkmoot.core.diagnostics.printable import printable, shell_word
 from folkmoot.core.diagnostics.sizes import size
 from folkmoot.core.diagnostics.status import LimitReading
-from folkmoot.core.diagnostics.suggestions import shell_word
 from folkmoot.core.diagnostics.trace import TraceEvent
 
 WARNING_PERCENT = 80

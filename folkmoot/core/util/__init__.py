@@ -5,7 +5,7 @@ keys in small buckets, `sharded_dict` avoids resizing one large table, and `disp
 collections in steps.
 
 `parsing` reads durations, sizes and booleans. `recent` keeps totals over a sliding window, and
-`immutability` checks whether a value can be shared. `signatures` reads a function's parameters.
+`immutability` checks whether a value can be shared.
 
 Nothing here depends on clusters, sessions or the log. The only import from the rest of Folkmoot is
 `core.lazy_attrs`.

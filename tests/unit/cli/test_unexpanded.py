@@ -9,7 +9,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.local import processes
 from folkmoot.core.config import AuditConfig
-from folkmoot.core.diagnostics.unexpanded import unexpanded_warning
+from folkmoot.core.diagnostics.unapplied import unexpanded_warning
 from folkmoot.core.errors import ConfigError
 from folkmoot.shared import directory
 from folkmoot.shared.layout import Layout

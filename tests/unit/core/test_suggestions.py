@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from folkmoot.core.diagnostics.suggestions import shell_word, with_safe_rule
+from folkmoot.core.diagnostics.printable import shell_word, with_safe_rule
 from folkmoot.core.errors import Deadlock
 from folkmoot.core.session.error_messages import reword
 from folkmoot.core.state.access.authorizer import denied

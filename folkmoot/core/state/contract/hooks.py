@@ -15,7 +15,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.util.signatures import signature_of
+from folkmoot.core.state.contract.signature import signature_of
 
 _OPTIONAL = frozenset(
     {"count_claims", "draft", "events_of", "hand_over", "has_claim", "held_up", "is_before"}

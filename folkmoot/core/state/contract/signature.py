@@ -2,10 +2,10 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Annotations are read once, when the class is defined. The server that receives a command checks its
-types and bounds before proposing it. When the entry is applied, only the types are checked
-(`Operation.bare`). Bounds can therefore change between releases without changing the effect of
-entries that are already in the log.
+Annotations are read once: when a custom class is defined, or when a built-in one is first served.
+The server that receives a command checks its types and bounds before proposing it. When the entry
+is applied, only the types are checked (`Operation.bare`). Bounds can therefore change between
+releases without changing the effect of entries that are already in the log.
 
 The supported annotations are::
 
@@ -23,6 +23,8 @@ headroom for a machine to add such values.
 
 from __future__ import annotations
 
+import inspect
+import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -462,6 +464,19 @@ class Operation:
             if not any(found):
                 self.plain.add(kinds)
         return found
+
+
+def signature_of(
+    function: Callable[..., object], *, follow_wrapped: bool = True
+) -> inspect.Signature:
+    """Like `inspect.signature()`, but an annotation may name a class that is not defined."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+        )
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def operation_of(owner: str, function: Callable[..., object]) -> Operation:
