@@ -31,8 +31,7 @@ from folkmoot.primitives.watching.callbacks import (
 )
 from folkmoot.primitives.watching.watch import Asking
 from folkmoot.sync.background import CALLBACK, AfterFork, Background
-from folkmoot.sync.inbox import Inbox, revision_of
-from folkmoot.sync.proxy import Reader
+from folkmoot.sync.proxy import Inbox, Reader, revision_of
 from folkmoot.sync.runtime import thread
 
 P = ParamSpec("P")

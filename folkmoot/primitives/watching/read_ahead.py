@@ -3,7 +3,7 @@
 The reader decodes its next few events into an `Offer`, but keeps them in its buffer. It removes an
 event only once the thread has taken its item, and withdraws the others if it discards the buffer.
 Reading ahead thus changes neither the items nor when a reader overflows, resynchronizes or ends.
-`sync/inbox.py` is the thread's side.
+`Inbox` in `sync/proxy.py` is the thread's side.
 """
 
 from __future__ import annotations

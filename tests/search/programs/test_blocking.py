@@ -56,7 +56,7 @@ def _keep_offering(reader) -> None:
 
 KEPT_OFFER = "primitives.watching.reader.Reader._withdraw_offer", _keep_offering
 UNCOUNTED = "primitives.watching.read_ahead.Offer.count_taken", lambda _: 0
-UNCHECKED = "sync.inbox._can_skip_loop", lambda _: True
+UNCHECKED = "sync.proxy._can_skip_loop", lambda _: True
 LOOP_REVISION = "sync.reader.Messages.revision", property(lambda self: self._async.revision)
 
 
