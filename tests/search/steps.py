@@ -17,17 +17,19 @@ class Search:
     def __init__(self, generate, run, seeds, *, stops_early=False):
         self._generate, self._run = generate, run
         self.counts, self.failed = Counter(), defaultdict(list)
+        self._messages = {}
         for seed in seeds:
             self.counts["seeds"] += 1
             if failure := self._failure(*generate(Random(seed)), self.counts):
                 self.failed[_kind(failure)].append(seed)
+                self._messages.setdefault(_kind(failure), failure)
                 if stops_early:
                     break
 
     def shrunk(self, kind):
         """Return the setup, the fewest steps found and the message for a kind of failure."""
         setup, steps = self._generate(Random(self.failed[kind][0]))
-        failure, size = self._failure(setup, steps, Counter()), len(steps)
+        failure, size = self._messages[kind], len(steps)
         while size := size // 2:
             for end in range(len(steps), 0, -size):
                 fewer = steps[: max(end - size, 0)] + steps[end:]

@@ -163,6 +163,7 @@ class Store:
         new = self._new_server(node_id=number + 1, join=JoinConfig(addresses=old.client))
         new.start()
         wait_until(lambda: len(self._portal.call(voters, new.node)) == 2)
+        command("member", "wait", number + 1, url=f"{old.url},{new.client}")
         command("member", "remove", number, url=f"{old.url},{new.client}")
         old.stop()
         self._server, self._mark = new, None
