@@ -13,9 +13,9 @@ The rules, in order of priority, which `tests/search/stops` checks with random c
 1. Work that may have been cancelled never counts as finished. `Stop.reached` records each scope
    in which something was cancelled, and a job in such a scope is not acknowledged.
    `Task.cancelling()` cannot show this, because anyio lowers it in nested task groups.
-   Exceptions: asyncio's child tasks are in no scope, so for a job in one, only that count is
-   available, and `ChildJob` limits its use. A job in an anyio child is also missed if the stop
-   finds it in a thread, and it then starts a task group and awaits only in a shield.
+   Exceptions: asyncio's child tasks are in no scope, so `ChildJob` needs that count for a job in
+   one, unless its parent is an `asyncio.TaskGroup`. A job in an anyio child is also missed if the
+   stop finds it in a thread, and it then starts a task group and awaits only in a shield.
 2. A loss cancels at once and repeatedly. An orderly stop puts no shield around the block, so this
    also ends any cleanup inside it. Either kind cancels anyio's child tasks at once.
    Exceptions: those under "What is not stopped" in `docs/shutdown.md`.
