@@ -15,11 +15,14 @@ from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
 
 # Unlike `type[V]`, `TypeForm[V]` (PEP 747) also matches a union or a `Literal`. Each factory has an
-# overload for both, because an older type checker infers nothing from `TypeForm`.
+# overload for both, because an older type checker infers only the default of `Form` from it.
 if TYPE_CHECKING:
     from typing_extensions import TypeForm as TypeForm
+    from typing_extensions import TypeVar as TypeVarWithDefault
+
+    Form = TypeVarWithDefault("Form", default=Any)
 else:
-    TypeForm = type
+    TypeForm, Form = type, TypeVar("Form")
 
 T = TypeVar("T")
 
