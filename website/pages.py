@@ -23,7 +23,9 @@ _STYLE = """\
 .md-grid { max-width: 82rem; }
 /* The theme's teal and its accent lack the contrast of 4.5:1 with white that WCAG AA asks for. */
 [data-md-color-primary="teal"] { --md-primary-fg-color: #00796b; --md-accent-fg-color: #004d40; }
-[data-md-color-scheme="slate"][data-md-color-primary="teal"] { --md-accent-fg-color: #64ffda; }
+[data-md-color-scheme="slate"][data-md-color-primary="teal"] {
+  --md-accent-fg-color: #64ffda; --md-code-hl-number-color: #f08579;
+}
 /* Do not break a name to narrow its column. A wide table scrolls instead. */
 .md-typeset table code { word-break: normal; }
 @media (max-width: 45em) {

@@ -28,7 +28,7 @@ class StrandedJobs:
         self._leads: bool | None = None
         """Whether this process leads, or None before the election's first result."""
         self._job: str | None = None
-        """The name of the job to report, if this process turns out to be a standby."""
+        """The name and ID of the job to report, if this process turns out to be a standby."""
         self._has_reported = False
 
     def job_added(self, event: Any) -> None:
@@ -37,7 +37,7 @@ class StrandedJobs:
         job = None if may_be_shared(store) else store.lookup_job(event.job_id)
         if job is not None and isinstance(job.trigger, DateTrigger):
             with self._lock:
-                self._job = self._job or job.name
+                self._job = self._job or f"{job.name!r} (id {job.id!r})"
                 self._judge()
 
     def set_role(self, *, leads: bool) -> None:
@@ -52,7 +52,7 @@ class StrandedJobs:
         if not (self._leads or self._has_reported):
             self._has_reported = True
             logger.warning(
-                "the one-off job %r may never run, because it is only in the memory of this "
+                "the one-off job %s may never run, because it is only in the memory of this "
                 "process, which does not lead. Use a shared job store, such as SQLAlchemyJobStore, "
                 "or a Folkmoot queue. If every process adds the job at startup, add it before "
                 "only_one(). Further such jobs are not reported",

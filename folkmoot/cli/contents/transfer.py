@@ -262,7 +262,8 @@ def import_(
     string that spells a boolean or number is rejected if the sample has that type and no strings.
     If the sample is three or more objects with identical fields, a value must have those fields.
 
-    --replace keeps the entries that sessions and leases own, and their ancestors in a tree. It
+    --replace does not delete the entries that sessions and leases own, or their ancestors in a
+    tree. If the file has such a key, its value is overwritten, and it stays owned. --replace
     refuses a plain file without entries; use `folkmoot clear`, which also deletes owned entries.
     With --dry-run, it counts the entries that it would remove. A key that another client adds
     meanwhile may remain. It is not atomic, and --json reports "atomic": false, if the change

@@ -217,8 +217,8 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
     `read`, `lock` or `consume` on an open resource is ended, and loses its watches and locks.
 
     A session or lease that loses `write` on a registry, group or map, but may still read it,
-    continues. Its instances, members and owned keys stay until you run `folkmoot session end ID` or
-    `folkmoot lease revoke NUMBER`.
+    continues. Its instances, members and owned keys stay until it has ended: find it with `folkmoot
+    status --sessions`, and run `folkmoot session end ID` or `folkmoot lease revoke NUMBER`.
 
     A name with an invisible character, surrounding space, a wildcard or a trailing / is rejected.
     The command warns if no existing resource matches.
