@@ -67,7 +67,7 @@ def published_ratios(text):
     ("page", "count"),
     [
         ("README.md", 14),
-        ("docs/comparison.md", 49),
+        ("docs/comparison.md", 52),
         ("docs/web-backends.md", 10),
         ("docs/internals/results.md", 2),
     ],
