@@ -99,6 +99,8 @@ CHECKS: dict[type, Callable[[Any], None]] = {}
 _RAFT = "tests/search/sim/checks/consensus.py"
 _WATCHES = "tests/unit/primitives/watching/test_watch.py"
 HELD_BY = {
+    "Inbox": "tests/search/programs/blocking_readers.py",
+    "Offer": "tests/unit/sync/test_read_ahead.py",
     "Loan": "tests/search/programs/test_blocking.py",
     "Stop": "tests/unit/core/cancellation/test_block_scope.py",
     "Congestion": "tests/unit/core/session/test_congestion.py",
