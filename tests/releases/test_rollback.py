@@ -147,7 +147,7 @@ async def test_shared_directory(release, old, new, tmp_path):
         os.kill(server.pid, signal.SIGKILL)
         await advance()
         async with old.deployed(url, "after"):
-            assert (await query(layout)).version == version
+            assert (await query(layout)).version == RELEASES[release].fixtures
 
     await new.run("log verify data")  # a rollback must not look like a shortened log
     await old.run(f"snapshot restore new.fm --embedded --data-dir by-old --machine {MACHINE}")
@@ -256,7 +256,7 @@ async def test_an_old_leader_cannot_finish(release, old, new):
 
 @pytest.mark.parametrize("release", older_ones_rotate(ROLLBACK_TARGETS), indirect=True)
 async def test_three_servers(release, old, new):
-    version = oldest_release(RELEASES[release].level)
+    version = RELEASES[release].fixtures
     with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:
         with mock.patch.dict(os.environ, old.environment):
             servers.start()

@@ -35,7 +35,8 @@ for name, module in loaded.items():
                     for one in ast.walk(function):
                         if isinstance(one, ast.Import | ast.ImportFrom):
                             wanted.add(getattr(one, "module", one.names[0].name))
-print(*(wanted | sys.modules.keys()) - loaded.keys() - sys.stdlib_module_names)
+standard = sys.stdlib_module_names | {"annotationlib"}  # which Python 3.14 adds
+print(*(wanted | sys.modules.keys()) - loaded.keys() - standard)
 """
 
 

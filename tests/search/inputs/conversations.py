@@ -228,7 +228,7 @@ def _requests() -> Iterator[bytes]:
 def admin_http(data: bytes) -> None:
     async def serve() -> None:
         stream: Any = _Stream(data)
-        exchange = http._Exchange(stream)
+        exchange = http._Exchange(stream, None)
         scope = await exchange.read_head(anyio.Lock())
         config = folkmoot.NodeConfig(admin=folkmoot.AdminConfig(anonymous_actions=True))
         async with folkmoot.Node(config) as node:
