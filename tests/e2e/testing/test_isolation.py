@@ -50,6 +50,10 @@ def test_work_of_a_test_ends_with_it(folkmoot_app_cluster, value):
     early.cluster.election("own").campaign(value=value).wait_elected(timeout=20)
     assert folkmoot_app_cluster.election("own").describe().waiting == 0
 
+def teardown_module():  # APScheduler logs an error for a run that starts as the process exits
+    for name in "early", "late":
+        importlib.import_module(name).scheduler.remove_all_jobs()
+
 @pytest.mark.anyio
 async def test_without_the_fixture():
     async with folkmoot.open("shared://./real") as cluster:
