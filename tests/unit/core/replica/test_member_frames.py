@@ -4,6 +4,8 @@ into the log.
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from folkmoot.core.config import LimitsConfig
@@ -17,6 +19,7 @@ from folkmoot.core.protocol.batch import (
 )
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.replica import member_frames
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
 from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.types import NodeId
@@ -100,3 +103,18 @@ def test_a_log_that_has_such_a_group_is_applied_compacted_and_read_at_a_start(
     world.start()
     world.put("again", 1)
     world.settle()
+
+
+@pytest.mark.parametrize(
+    ("decode", "body", "problem"),
+    [
+        (partial(member_frames.decode_consensus, 255), b"", "unknown in the peer protocol"),
+        (member_frames.decode_forward, b"x", "1 bytes left"),
+        (member_frames.decode_forward, GROUP_HEADER.pack(5, 1, Kind.COMMANDS), "a group of 5"),
+        (member_frames.decode_transfer, b"x", "TRANSFER: 1 bytes"),
+        (member_frames.decode_finish_upgrade, b"\xff", "not the name of a feature"),
+    ],
+)
+def test_a_malformed_frame_is_a_protocol_error(decode, body, problem) -> None:
+    with pytest.raises(RemoteProtocolError, match=problem):
+        decode(body)

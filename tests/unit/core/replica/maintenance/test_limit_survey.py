@@ -11,7 +11,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.limits import DAY_S, LIMITS, LimitWarning
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.replica.maintenance import limit_survey
-from folkmoot.core.replica.maintenance.largest_users import top_prefix
+from folkmoot.core.replica.maintenance.largest_users import LargestUsers, top_prefix
 from folkmoot.core.server.self_report import RecentEvents
 from folkmoot.core.state.access import policy_commands
 from folkmoot.core.state.access.policy import ALL_QUOTAS
@@ -210,3 +210,26 @@ def test_an_idle_server_logs_each_warning_once_a_day(site):
 )
 def test_the_top_prefix_is_as_specific_as_possible(pattern, prefix):
     assert top_prefix(["app/flags", *map(pattern.format, range(50))]) == prefix
+
+
+@pytest.mark.parametrize(
+    ("limit", "client", "prefix"),
+    [
+        ("resources", ANN, "jobs/"),
+        ("quota_resources", ANN, "jobs/"),
+        ("sessions", ANN, ""),
+        ("connections", ANN, ""),
+        ("deadlock_claims", "client", ""),
+        ("unacknowledged", ANN, ""),
+        ("leases", "", ""),
+    ],
+)
+def test_the_largest_user_of_each_limit_is_named(site, limit, client, prefix):
+    site.do("set_rules", ANN, "", ["write"], True)
+    site.do("set_quota", ANN, {"resources": 100})
+    caller, *_ = [site.session() for _ in range(5)]
+    for number in range(20):
+        assert not caller.do([[f"jobs/{number}", "map", 1, {}], "set", ["k", b"v"]])
+    reading = {"limit": limit, "used": 50, "client": ANN if limit == "quota_resources" else ""}
+    LargestUsers(site.replica.local, site.replica.table).add_names([reading], now=0)
+    assert (reading["client"], reading["prefix"]) == (client, prefix)
