@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,7 +16,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resources.directory import LIST_MAX, Directory
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions import SessionTable
-from folkmoot.core.state.snapshot_freeze import Changes, _pieces
+from folkmoot.core.state.snapshot_freeze import Changes
 from tests.support.core.scratch import REGISTRY, Client, Log, named
 
 
@@ -368,8 +367,3 @@ def test_a_session_has_only_so_many_resources_open(monkeypatch: pytest.MonkeyPat
     assert client.do(first, "add", 1) == 2, "nothing was counted of what was refused"
     client.do(0, "close", [first])
     assert client.do(existing, "add", 1) == 2
-
-
-@pytest.mark.parametrize("value", [7, b"", [], [b"block", [1, None, [b"x" * 300]], {"k": b"v"}]])
-def test_the_pieces_of_a_large_record_decode_as_its_value(value) -> None:
-    assert msgpack.unpackb(b"".join(_pieces(value))) == value

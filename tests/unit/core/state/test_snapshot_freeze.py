@@ -4,6 +4,7 @@ import tracemalloc
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgpack
 import pytest
 
 from folkmoot.core.config import LimitsConfig
@@ -16,6 +17,7 @@ from folkmoot.core.state.machine import Machine, Registry, RestoreContext
 from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.state.multiplexer import MachineFault, Multiplexer
 from folkmoot.core.state.sessions import encode_open, encode_restored
+from folkmoot.core.state.snapshot_freeze import _pieces
 from folkmoot.transport.codec import pack, unpack
 from tests.support.core.scratch import SMALL, Client, Log, Scratch, named, session_of
 from tests.support.core.shelf import Shelf, Tally
@@ -612,3 +614,8 @@ def test_a_superseded_part_takes_little_memory_until_the_next_compaction() -> No
         assert tracemalloc.get_traced_memory()[0] < 20 * 100_000
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("value", [7, b"", [], [b"block", [1, None, [b"x" * 300]], {"k": b"v"}]])
+def test_the_pieces_of_a_large_record_decode_as_its_value(value) -> None:
+    assert msgpack.unpackb(b"".join(_pieces(value))) == value
