@@ -21,6 +21,7 @@ RELEASES = {
     "1439c1e0": Release(7, "0.8.0"),
     "42971b1d": Release(8, "0.9.0"),
     "8299df05": Release(8, "0.9.1"),
+    "78f287d3": Release(8, "0.9.2"),
 }
 LATEST = [*RELEASES][-1]
 AT_LOWER_LEVELS = [commit for commit, release in RELEASES.items() if release.level < PROGRAM_LEVEL]
