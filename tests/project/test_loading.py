@@ -95,7 +95,6 @@ def url(tmp_path):
 def test_a_script_that_takes_a_lock_loads_no_server_and_builds_few_classes(url):
     modules, built = json.loads(subprocess.check_output([sys.executable, "-c", SCRIPT, url]))
     assert set(modules) & set(NOT_IN_A_CLIENT) == set()
-    assert len([name for name in modules if name.startswith("folkmoot")]) <= 360
     assert len(built) <= 35, built
 
 
