@@ -1,9 +1,12 @@
 """What `Queue.worker()` and the other job loops do in threads and processes."""
 
 import asyncio
+import gc
+import logging
 import pickle  # noqa: TID251 - as a process pool copies a cluster
 import sys
 import threading
+import time
 import types
 from concurrent.futures import ThreadPoolExecutor
 
@@ -60,6 +63,42 @@ def test_a_thread_cleans_up_after_its_ttl(jobs):
     with jobs.worker(job, ttl=0.05):
         assert wait_until(jobs.dead)[0].reason == "exceeded ttl=0.05 s"
     assert jobs.cluster.map("results").get("cleaned")
+
+
+@pytest.fixture
+def _only_explicit_collections():
+    """Disable the cycle collector, which can run finalizers in any thread."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("_only_explicit_collections")
+def test_a_stopped_jobs_finalizers_run_outside_the_event_loop(cluster, monkeypatch):
+    """In the loop, a slow finalizer would stop the heartbeats and cost the process its locks."""
+    # The records that pytest captures would keep the job's error, and so its variables.
+    monkeypatch.setattr(logging.getLogger("folkmoot"), "propagate", False)
+    loops = []
+
+    class Upload:
+        def __del__(self):
+            loops.append(asyncio._get_running_loop())
+
+    def job(task):
+        _upload = Upload()
+        task.lost.wait(20)
+        time.sleep(0.05)  # the loop handles the stop before the job ends
+        raise TimeoutError
+
+    def collect():
+        gc.collect()
+        return loops
+
+    queue = cluster.queue("uploads", attempts=1)
+    queue.put(1)
+    with queue.worker(job, ttl=0.05):
+        wait_until(queue.dead)
+    assert wait_until(collect) == [None]
 
 
 def test_a_stuck_thread_is_fenced_off_and_replaced(jobs, monkeypatch):
