@@ -356,6 +356,46 @@ def test_a_late_job_that_noticed_nothing_is_acknowledged_only_after_grace(option
     assert in_virtual_time(test, 5) == left
 
 
+@pytest.mark.parametrize("stop", ["ttl", pytest.param("break_lock", marks=pytest.mark.heavy)])
+@pytest.mark.parametrize(
+    "cancels", [pytest.param("never", marks=pytest.mark.heavy), "before the stop", "after the stop"]
+)
+def test_a_job_that_its_program_cancels_is_put_back_if_an_enclosing_block_stops(stop, cancels):
+    """The job returns with its work undone, so an acknowledgement would lose it."""
+    running, done = [], []
+
+    async def job(task):
+        running.append(asyncio.current_task())
+        try:
+            await sleep(task)
+            done.append(task.value)
+        except asyncio.CancelledError:
+            await anyio.sleep(2)  # its cleanup ends after the stop
+
+    async def lead(lock, queue):
+        async with lock.hold(ttl=2 if stop == "ttl" else None), queue.worker(job, grace=10):
+            try:
+                await anyio.sleep_forever()
+            finally:
+                if cancels == "after the stop":
+                    running[0].cancel()
+
+    async def test(cluster, queue):
+        leader = asyncio.create_task(lead(cluster.lock("sender"), queue))
+        await until(lambda: running)
+        await anyio.sleep(1)
+        if cancels == "before the stop":
+            running[0].cancel()
+        await anyio.sleep(0.5)
+        if stop == "break_lock":
+            await cluster.lock("sender").break_lock()
+        with pytest.raises(folkmoot.FolkmootError):
+            await leader
+
+    left = [value for value, _, _ in in_virtual_time(test, 5)]
+    assert (done, left) == (([5], []) if cancels == "never" else ([], [5]))
+
+
 @pytest.mark.heavy
 def test_a_pause_begins_the_grace_and_takes_no_job_until_it_is_resumed():
     async def test(_, queue):
