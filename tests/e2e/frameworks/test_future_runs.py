@@ -1,4 +1,4 @@
-"""A run that a wrong clock recorded is reported, and the remedy in the message works."""
+"""A run that a wrong clock recorded expires, or is reported with a remedy that works."""
 
 import shlex
 import subprocess
@@ -9,10 +9,12 @@ from datetime import UTC, datetime, timedelta
 import celery
 import pytest
 from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.base import STATE_RUNNING
 
 import folkmoot.sync
 from folkmoot.integrations.apscheduler import _key, only_one
 from folkmoot.integrations.celery import Scheduler
+from tests.support.polling import wait_until
 
 
 def follow_advice(caplog, url):
@@ -74,3 +76,42 @@ def test_apscheduler(tmp_path, caplog):
             if is_blocked:
                 follow_advice(caplog, url)
     assert "in the future" not in caplog.text
+
+
+@pytest.mark.parametrize("days_ahead", [0, 5])
+def test_a_daily_apscheduler_job_runs_every_day_after_a_clock_correction(
+    folkmoot_cluster, days_ahead
+):
+    import time_machine
+
+    due, downtime = datetime(2030, 1, 1, 2, tzinfo=UTC), timedelta(hours=9)
+    first = due + timedelta(days=days_ahead)
+    days = [due + timedelta(days=number) for number in range(1, 7)]
+
+    def runs_at(moments):
+        """Start a scheduler, move the clock to each moment, and return those at which it ran."""
+        ran = []
+        scheduler = BackgroundScheduler(timezone=UTC, executors={"default": {"type": "debug"}})
+        scheduler.add_job(lambda: ran.append(moment), "cron", hour=2, id="report")
+        only_one(scheduler, folkmoot_cluster, "jobs")
+        try:
+            wait_until(lambda: scheduler.state == STATE_RUNNING)
+            for moment in moments:
+                clock.move_to(moment)
+                scheduler.wakeup()
+                wait_until(lambda now=moment: scheduler.get_job("report").next_run_time > now)
+        finally:
+            with scheduler._jobstores_lock:  # wait until it has processed the due jobs
+                scheduler.pause()
+            scheduler.shutdown()
+        return ran
+
+    with time_machine.travel(first - timedelta(hours=1), tick=False) as clock:
+        assert runs_at([first]) == [first]
+        # TTLs do not follow the wall clock, so delete what would expire during the downtime.
+        records = folkmoot_cluster.map("jobs/runs", float)
+        for key, entry in records.entries().items():
+            if entry.ttl is not None and entry.ttl < downtime.total_seconds():
+                records.delete(key)
+        clock.move_to(due + downtime)
+        assert runs_at(days) == days
