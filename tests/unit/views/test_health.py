@@ -1,13 +1,17 @@
 """`check` and `doctor` judge the same measurements in the same way."""
 
+from unittest import mock
+
 import attrs
 import pytest
 
+from folkmoot.cli.common import members as cli_members
 from folkmoot.cli.operate.check import with_limits
 from folkmoot.cli.operate.status import render
 from folkmoot.views import diagnosis
 from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
+from tests.support.cli.runner import cli
 
 
 def view(syncs_ms=(1, 1, 1), round_trip_ms=1, storage=(), **said):
@@ -73,6 +77,16 @@ def test_a_healthy_member_has_answered_the_current_leader_since_it_started(facts
 def test_a_full_member_does_not_count_even_if_it_has_every_entry():
     found = view(storage={"low": True, "full": True})
     assert not any(one.is_storing for one in found.members)
+
+
+@pytest.mark.parametrize("restarted", [(), (1,), (2,), (2, 3), (1, 2, 3)], ids=str)
+def test_check_is_ok_between_the_restarts_that_enable_encryption(restarted, monkeypatch):
+    """Scripts wait for it before they restart the next member, and monitoring alerts on it."""
+    found = view()
+    for number in restarted:
+        found.member(number).storage["key"] = "0123abcd"
+    monkeypatch.setattr(cli_members, "survey", mock.AsyncMock(return_value=found))
+    assert cli("check").out.startswith("FOLKMOOT OK")
 
 
 def test_a_given_threshold_overrides_that_of_the_election_timeout():

@@ -80,3 +80,25 @@ def test_a_key_rotation_on_a_low_disk_asks_for_space(is_low, advice):
     storage = {"storage": {"key": "b", "bytes_by_key": {"a": 5, "b": 5}, "low": is_low}}
     members = [answer(number, "follower", 2) | storage for number in (1, 2, 3)]
     assert advice in unfinished(view(*members), "b", ["a", "b"])
+
+
+@pytest.mark.parametrize(
+    ("line", "expected", "files"),
+    [
+        ("status --json", '"healthy"', []),
+        (
+            "check --warning sync=none --critical sync=none --warning slowest_sync=none",
+            "FOLKMOOT OK",
+            [],
+        ),
+        ("snapshot save nightly.backup", "nightly.backup", ["nightly.backup"]),
+    ],
+    ids=["status", "check", "backup"],
+)
+def test_monitoring_and_backups_work_if_client_cluster_names_another_cluster(
+    shell, monkeypatch, tmp_path, line, expected, files
+):
+    """Such jobs often inherit the setting from an application. A warning is acceptable."""
+    monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")
+    assert expected in shell(line)
+    assert [one.name for one in tmp_path.iterdir()] == files
