@@ -8,10 +8,11 @@ import os
 import sqlite3
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
-from contextvars import copy_context
+from contextlib import closing, nullcontext
+from contextvars import ContextVar, copy_context
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,6 +25,7 @@ from sqlalchemy.orm import Session
 
 import folkmoot
 from folkmoot.integrations import files, http, s3, sql
+from tests.support.processes import run_python
 
 
 @attrs.frozen
@@ -183,6 +185,33 @@ def test_sqlalchemy(kind: str) -> None:
     engine.dispose()
 
 
+def test_a_batch_on_sqlite_can_fence_each_item_in_its_own_savepoint(tmp_path: Path) -> None:
+    """An item's lock covers only its savepoint, so the next holder writes during the batch."""
+    engine = sqlalchemy.create_engine(
+        f"sqlite:///{tmp_path}/db", poolclass=sqlalchemy.NullPool, connect_args={"timeout": 0}
+    )
+
+    def put(connection: Any, value: object) -> None:
+        connection.execute(sqlalchemy.text("INSERT INTO journal VALUES (:value)"), {"value": value})
+
+    with engine.begin() as connection:
+        sql.create_table(connection)
+        connection.exec_driver_sql("CREATE TABLE journal (value)")
+    with Session(engine) as batch:
+        for name, token in ("first", 5), ("second", 11):
+            with batch.begin_nested():
+                sql.fence(batch, name, token)
+                put(batch, token)
+            with engine.begin() as next_holder:
+                sql.fence(next_holder, name, token + 1)
+                put(next_holder, token + 1)
+        put(batch, "needs no lock")
+        batch.commit()
+    with engine.connect() as connection:
+        rows = connection.exec_driver_sql("SELECT value FROM journal ORDER BY rowid").scalars()
+        assert rows.all() == [5, 6, 11, 12, "needs no lock"]
+
+
 def test_a_session_that_routes_is_fenced_where_it_writes() -> None:
     primary, replica = (sqlalchemy.create_engine("sqlite://") for _ in range(2))
 
@@ -265,6 +294,43 @@ def test_no_other_group_gains_access_to_a_file(tmp_path: Path) -> None:
     with mock.patch("os.fchown", side_effect=PermissionError):
         files.write(path, b"two", 2)
     assert path.stat().st_mode & 0o777 == 0o644
+
+
+WRITER_AS_USER = """
+import os, pathlib, sys
+from folkmoot.integrations import files
+
+token, user, *groups = map(int, sys.argv[2:])
+os.setgroups(groups)
+os.setgid(user)
+os.setuid(user)
+os.umask(0o002)
+files.write(pathlib.Path(sys.argv[1]), b"%d" % token, token)
+"""
+
+
+@pytest.mark.slow  # needs root
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as several users")
+def test_two_writers_share_a_file_in_a_setgid_directory() -> None:
+    """The file's own group consists of readers, who must not be able to change its token."""
+    first, second, writers, readers = 54321, 54322, 54400, 54401
+
+    def write(token: int, user: int, *groups: int) -> str:
+        return run_python("-c", WRITER_AS_USER, *map(str, (path, token, user, *groups))).stderr
+
+    with tempfile.TemporaryDirectory() as directory:  # other users cannot reach `tmp_path`
+        os.chown(directory, 0, writers)
+        Path(directory).chmod(0o2775)
+        path = Path(directory, "report")
+        path.touch()
+        os.chown(path, first, readers)
+        path.chmod(0o640)
+        assert write(5, first, writers, readers) == ""
+        assert write(6, second, writers) == ""
+        assert "token 6 has written it, above 5" in write(5, first, writers, readers)
+        assert path.read_bytes() == b"6"
+        token_file = path.with_name(".report.token").stat()
+        assert (token_file.st_gid, token_file.st_mode & 0o777) == (writers, 0o664)
 
 
 def test_a_file_is_replaced_by_rising_tokens_only(tmp_path: Path) -> None:
@@ -553,6 +619,24 @@ def test_a_wsgi_application_that_yields_knows_its_request() -> None:
         yield str(http.received().revision).encode()
 
     assert list(http.wsgi(app)({"HTTP_FOLKMOOT_REVISION": "7"}, None)) == [b"7", b"7"]
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_context_variable_of_one_wsgi_request_does_not_reach_the_next(is_streamed: bool) -> None:
+    tenant = ContextVar("tenant", default=b"public")
+
+    def view(environ: Any, start_response: Any) -> list[bytes]:
+        if "tenant" in environ:
+            tenant.set(environ["tenant"])
+        return [tenant.get()]
+
+    def streamed(environ: Any, start_response: Any) -> Iterator[bytes]:
+        yield from view(environ, start_response)
+
+    app = http.wsgi(streamed if is_streamed else view)
+    for environ, expected in ({"tenant": b"acme"}, b"acme"), ({}, b"public"):
+        with closing(app(environ, None)) as body:
+            assert list(body) == [expected]
 
 
 def test_numbers_of_thousands_of_digits_are_headers_that_cannot_be_read() -> None:
