@@ -42,6 +42,9 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
     the group cannot be preserved, the new group gets no more access than other users: 0640 becomes
     0600.
 
+    The token file belongs to the first writer. If that was root, other users can get
+    `PermissionError` until you `chown` the token file.
+
     Args:
         path: The file to create or replace.
         data: The new contents.

@@ -139,6 +139,17 @@ def _header(scope: dict[str, Any], name: str) -> str | None:
 def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
     """Make `received()` available in a WSGI application, including its streamed responses.
 
+    Each request runs in a copy of the thread's context. Django keeps its caches there, and so opens
+    new cache connections for every request. To reuse them, create the caches outside that copy:
+
+    ```python
+    fenced = wsgi(get_wsgi_application())
+
+    def application(environ, start_response):
+        caches.all()  # from django.core.cache
+        return fenced(environ, start_response)
+    ```
+
     Args:
         app: The application.
 

@@ -66,11 +66,18 @@ def create_table(connection: Any) -> None:
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
     """Check and record a fencing token in the current transaction.
 
-    Call it first, because earlier reads are not protected. Given a SQLAlchemy `Session`, it then
-    flushes changes to the session's persistent objects and reloads them.
+    Call it first, because earlier reads are not protected. Call it outside any savepoint, because
+    the protection can end with that savepoint.
 
-    That makes it safe with `expire_on_commit=False`, and takes up to one query per loaded object
-    and relationship. For a `Session` with several binds, pass
+    Given a SQLAlchemy `Session`, it also flushes changes to the session's persistent objects and
+    reloads them. That makes it safe with `expire_on_commit=False`, and takes up to one query per
+    loaded object and relationship.
+
+    **Load filtered relationships after the last fence.** Like `session.refresh()`, the reload drops
+    the filters of `contains_eager()` and of `selectinload()` with `and_()`. Such a collection then
+    has all its rows, or none if the relationship has `lazy="noload"`.
+
+    For a `Session` with several binds, pass
     `session.connection(bind_arguments={"mapper": Account})`. A connection gives no access to the
     session's cached objects, so use a new session under each lock in that case.
 

@@ -84,8 +84,11 @@ class _Delivery(Loop):
 class Callback(Background[_Delivery]):
     """A registered callback, returned by `on_change()` and `on_message()`.
 
-    The callback runs in its own daemon thread until it or the cluster is closed, or an error ends
-    the subscription. It does not run in a forked child without `restart_after_fork()`.
+    The callback runs in its own daemon thread until it is closed, or an error ends the
+    subscription. It does not run in a forked child without `restart_after_fork()`.
+
+    Closing the cluster ends the subscription, but the function is still called with the events that
+    have already arrived. To drop that backlog, close the callback first.
 
     Leaving a `with` block closes the callback, and waits for a running call of its function. The
     wait is skipped if it would deadlock, as when the function itself leaves the block, or if an

@@ -2,7 +2,7 @@
 
 Real servers, three by default, and any number of real clients run in one event loop
 (`virtual_time.py`) that skips idle time. A seed determines each message's latency and the faults
-that `disturb` injects, so a run can be replayed.
+that `disturb` injects, so a run can usually be replayed.
 
     async def test_each_invoice_is_charged_once(folkmoot_simulation):
         bank = Bank()
@@ -183,7 +183,10 @@ class Simulation:
     raised.
 
     The failure report names the seed, also after Ctrl-C or pytest-timeout. A seed's behaviour can
-    change between releases.
+    change between releases. It does not determine the order in which a task group of asyncio or
+    anyio cancels its tasks.
+
+    The servers' time of day starts in 1970, whereas `time.time()` returns the real time.
 
     Args:
         seed: The seed for scheduling and faults.

@@ -63,7 +63,8 @@ class Latch(Waiting, Watchable):
     opens it and `reset(1)` closes it.
 
     The count comes from a client that passes `count=` and calls `wait()` or `count_down()`, or from
-    `reset()`. Waiters are released when it reaches 0, even if the latch is reset immediately.
+    `reset()`. Creating the proxy or calling `count()` does not store it. Waiters are released when
+    the count reaches 0, even if the latch is reset immediately.
 
     A latch allows 10,000 waiters and 10,000 keys. Keys count towards a byte quota. An exhausted
     quota also rejects `reset()`; delete the latch instead.

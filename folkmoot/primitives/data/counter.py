@@ -6,8 +6,9 @@ Guarantees:
 * The value is a signed 64-bit integer, within any bounds set at creation or by `configure()`. A
   change that would cross a bound raises OutOfBounds and has no effect. With a lower bound of 0,
   `add(-1)` therefore safely takes one of a limited number of units.
-* The servers evaluate `wait_for` in each log entry that changes the value. While its session lasts,
-  a waiter sees every match, even if the value changes again before the client is notified.
+* The servers evaluate `wait_for` after each command that changes the value, also in a transaction.
+  While its session lasts, a waiter sees every match, even if the value changes again before the
+  client is notified.
 
 The state machine is in `counter_machine.py`.
 """
@@ -209,8 +210,9 @@ class Counter(Waiting, Watchable):
     ) -> Reading:
         """Wait until the value is within a range.
 
-        The servers check every change, so even a brief match counts. The wait continues after
-        session expiry, but can miss a match between the two sessions.
+        The servers check every change, so even a brief match counts, including one between two
+        operations of a transaction. The wait continues after session expiry, but can miss a match
+        between the two sessions.
 
         Args:
             at_least: The inclusive lower bound.

@@ -113,3 +113,23 @@ def test_fence_in_a_flush_hook(engine):
         session.get(Account, 1).balance = 5
         session.commit()
         assert session.scalar(sa.select(Account.balance)) == 5
+
+
+def test_a_filter_is_dropped_by_a_fence_and_kept_after_it(engine):
+    query = sa.select(Account).options(orm.selectinload(Account.cards.and_(Card.id == 2)))
+    with orm.Session(engine) as session:
+        sql.fence(session, "bank", 1)
+        account = session.scalar(query)
+        assert [card.id for card in account.cards] == [2]
+        sql.fence(session, "account", 1)
+        assert [card.id for card in account.cards] == [1, 2]
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_a_fence_outlasts_a_later_savepoint(engine, end):
+    impatient = sa.create_engine(engine.url, poolclass=sa.NullPool, connect_args={"timeout": 0})
+    with orm.Session(engine) as session, session.begin():
+        sql.fence(session, "account", 1)
+        getattr(session.begin_nested(), end)()
+        with pytest.raises(sa.exc.OperationalError, match="locked"):
+            write_as_another_holder(impatient)

@@ -305,6 +305,21 @@ def test_a_validator_can_move_a_renamed_field_and_add_a_changing_value(is_stamp_
     assert (found.order.is_paid, int(found.expires)) == (True, 11)
 
 
+@pytest.mark.parametrize(
+    ("convert", "is_renamed"),
+    [
+        (lambda data: {"paid": data["PAID"]}, False),
+        (lambda data: {key.lower(): one for key, one in data.items()}, False),
+        (lambda data: {"is_paid": data["PAID"]}, True),
+    ],
+)
+def test_a_validator_must_move_a_key_to_the_name_and_not_the_alias(convert, is_renamed):
+    class Model(New):
+        _convert = pydantic.model_validator(mode="before")(convert)
+
+    assert read(Model, {"PAID": True}).is_paid is is_renamed
+
+
 def test_a_deep_recursive_model_with_a_validator_is_renamed():
     class Part(New):
         price: Decimal
