@@ -3,6 +3,9 @@
 One server applies the whole log. Others are restored from snapshots taken along the way, including
 snapshots of restored servers. After each batch, all must agree on the results, the state and the
 next deadlines.
+
+`History` stays at feature level 1, and sends single commands. `feature_histories.py` extends it
+with transactions and the features of later levels.
 """
 
 from collections.abc import Callable
@@ -15,7 +18,7 @@ import attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.protocol.client_frames import encode_commands
-from folkmoot.core.protocol.snapshot_data import RecordKey
+from folkmoot.core.protocol.snapshot_data import RecordKey, SnapshotSource
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -137,6 +140,9 @@ class History:
     - `servers[0]` is never restarted; the others are restored from a snapshot of any of them.
     """
 
+    stray_id = 77
+    """The session ID of the few entries that are not drawn for a live session."""
+
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.time = 0
@@ -152,7 +158,7 @@ class History:
 
     def run(self, batches: int, *, compacts: bool = True) -> None:
         """Apply this many random batches. With `compacts`, also take and restore snapshots."""
-        self.apply([encode_open(b"s", 1000, ""), encode_open(b"t", 30, "")])
+        self.apply(self.first_groups())
         for _ in range(batches):
             self.sequences = {session.id: session.sequence for session in self.mux.sessions}
             self.time += self.random.choice([0, 0, 1, 2, 8, 15])
@@ -182,27 +188,40 @@ class History:
         del self.numbers[:-40]
 
     def restart(self, server: Server) -> None:
-        """Restore a new server from the snapshot of `server`, and replay the later batches."""
-        mux = restore(server.source(), REGISTRY, LIMITS)
+        """Add a server that is restored from the snapshot of `server`."""
+        mux = self.restored_from(server.source())
+        del self.servers[3:]
+        self.servers.insert(1, Server(mux, server.snapshot.copy()))
+
+    def restored_from(self, source: SnapshotSource) -> Multiplexer:
+        """Restore a snapshot and replay the later batches, comparing each with the original."""
+        mux = restore(source, REGISTRY, LIMITS)
         place = self.firsts[mux.index + 1]
         then = self.thens[place - 1]
         assert mux.snapshot() == then.state, "another state was restored"
         assert due(mux) == then.due, "other times are due"
         for later in self.thens[place:]:
             follow(mux, later)
-        del self.servers[3:]
-        self.servers.insert(1, Server(mux, server.snapshot.copy()))
         self.restored += 1
+        return mux
 
     # -- making entries
+
+    def first_groups(self) -> list[Group]:
+        """Return the entries of the log's first batch."""
+        return [encode_open(b"s", 1000, ""), encode_open(b"t", 30, "")]
+
+    def open_session(self) -> Group:
+        """Draw an entry that opens a session, or repeats the opening of one."""
+        return encode_open(self.random.choice([b"s", b"t", b"u", b"v"]), 30, "client")
 
     def group(self) -> Group:
         """Draw a random group of log entries, such as commands, keep-alives or a session's end."""
         random, sessions = self.random, list(self.mux.sessions)
-        one = random.choice(sessions).id if sessions and random.random() < 0.97 else 77
+        one = random.choice(sessions).id if sessions and random.random() < 0.97 else self.stray_id
         match random.randrange(20):
             case 0 | 1:
-                return encode_open(random.choice([b"s", b"t", b"u", b"v"]), 30, "client")
+                return self.open_session()
             case 2:
                 items = [[one, *self.marks(one), 1] for _ in range(2)]
                 return encode_keep_alive(items)
@@ -233,13 +252,17 @@ class History:
         """Draw a session's next commands. They sometimes reuse sequence numbers, as retries do."""
         random = self.random
         low, event = self.marks(session_id)
-        operations = [self.operation() for _ in range(random.randrange(1, 5))]
+        operations = self.operations(session_id)
         first = self.sequences.get(session_id, 0) + 1
         if random.random() < 0.1:
             first = max(1, first - random.randrange(4))
         self.sequences[session_id] = first - 1 + len(operations)
         body = encode_commands(session_id, first, low, event, operations)
         return Group(Kind.COMMANDS, len(operations), body)
+
+    def operations(self, session_id: int) -> list[list[Any]]:
+        """Draw the commands of one client frame."""
+        return [self.operation() for _ in range(self.random.randrange(1, 5))]
 
     def operation(self) -> list[Any]:
         """Draw a command to a resource, by ID or by name, or sometimes a delete or close of one."""
@@ -253,10 +276,16 @@ class History:
         if resources and chance < 0.6:
             resource = random.choice(resources)
             return [resource.id, *self.call(resource.type_name, resource.machine)]
+        reference = self.named_reference()
+        return [reference, *self.call(reference[1])]
+
+    def named_reference(self) -> list[Any]:
+        """Draw the [name, type, version, configuration] of a resource that may not exist yet."""
+        random = self.random
         kind = random.choice(self.kinds)
         config = random.choice(TABLES[kind].configs) if kind in TABLES else {}
         name = random.choice([kind, f"another {kind}", "any"])
-        return [[name, kind, 1, config], *self.call(kind)]
+        return [name, kind, 1, config]
 
     def call(self, type_name: str, machine: Machine | None = None) -> Operation:
         """Draw a command for a resource type. With `machine`, often use a token that is held."""
