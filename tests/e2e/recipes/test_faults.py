@@ -1,0 +1,211 @@
+"""The programs of docs/recipes.md keep their promises in several processes, under faults.
+
+A fault strikes while the victim waits at the gate, in the middle of its work.
+`tests/project/docs/test_recipe_traps.py` checks the trap that each recipe avoids.
+"""
+
+import os
+import signal
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from folkmoot.testing import three_servers
+from tests.e2e.recipes.rig import FAULTS, LONG_SESSION_S, SESSION_VARIABLE, Rig
+from tests.support import recipes
+from tests.support.polling import TIMEOUT_S, wait_until
+from tests.support.recipes import is_drained
+from tests.support.shared import Shared
+
+pytestmark = [
+    pytest.mark.rotating,
+    pytest.mark.parametrize("fault", FAULTS),
+    pytest.mark.parametrize("store", ["shared", "three_servers"]),
+]
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with three_servers() as running:
+        yield running
+
+
+@pytest.fixture
+def rig(store, fault, tmp_path, request, monkeypatch):
+    monkeypatch.setenv(SESSION_VARIABLE, str(LONG_SESSION_S))
+    with ExitStack() as stack:
+        if store == "shared":
+            shared = Shared(tmp_path / "data")
+            stack.callback(wait_until, lambda: not shared.layout.has_server())
+            url = shared.url
+
+            def restart():
+                os.kill(killed := shared.server_pid, signal.SIGKILL)
+                wait_until(lambda: shared.server_pid != killed)
+        else:
+            servers = request.getfixturevalue("servers")
+            servers.clean()
+            url = servers.url
+
+            def restart():
+                servers.kill_leader()
+                servers.restart()
+
+        yield stack.enter_context(Rig(tmp_path, url, restart, fault))
+
+
+def test_run_a_scheduled_job_now(rig):
+    recipe, journal = rig.load(recipes.RUN_NOW), rig.journal
+    rig.start_victim("job_worker")
+    recipe.run_now()
+    wait_until(lambda: journal.values("start"))
+    rig.start("job_worker", changes={"0 7 * * *": "* * * * * *"})
+    recipe.run_now()
+    with rig.inject_fault():
+        rig.open_gate()
+        wait_until(lambda: len(journal.values("done")) >= 3)  # the third is the schedule's
+        events = [event for _, event, _ in journal.entries() if event in ("start", "done")]
+    interrupted = ["start"] if rig.ends_session else []
+    expected = interrupted + ["start", "done"] * 3
+    assert events[: len(expected)] == expected
+    rig.stop_all()
+
+
+def test_pause_a_queue(rig):
+    recipe, journal = rig.load(recipes.PAUSE), rig.journal
+
+    def wait_for_idle_workers(count):
+        wait_until(lambda: recipe.paused.describe().waiting == count)
+
+    rig.start_victim("pausable_worker")
+    recipe.jobs.put(0)
+    wait_until(lambda: journal.values("start"))
+    rig.start("pausable_worker")
+    recipe.paused.set(1)
+    for number in range(1, 10):
+        recipe.jobs.put(number)
+    wait_for_idle_workers(1)
+    with rig.inject_fault():
+        rig.open_gate()
+        wait_until(lambda: not recipe.jobs.status().running)
+    wait_for_idle_workers(len(rig.processes))
+    if rig.fault in ("SIGSTOP", "restart"):  # the victim is alive, and now waits for the resumption
+        with rig.inject_fault():
+            wait_for_idle_workers(1 if rig.ends_session else 2)
+        wait_for_idle_workers(2)
+    assert [number for number, _ in journal.values("start")] == [0]
+    assert len(journal.values("done")) == (0 if rig.ends_session else 1)
+
+    recipe.paused.set(0)
+    wait_until(lambda: is_drained(recipe.jobs))
+    assert {number for number, _ in journal.values("done")} == set(range(10))
+    assert rig.ends_session or {attempt for _, attempt in journal.values("done")} == {1}
+    rig.stop_all()
+
+
+def test_avoid_duplicate_jobs(rig):
+    recipe, journal = rig.load(recipes.DUPLICATES), rig.journal
+    rig.start_victim("job_worker")
+    assert recipe.put_once("page")
+    wait_until(lambda: journal.values("start"))
+    rig.join(*rig.start("requester", "page", count=2))
+    assert sorted(journal.values("accepted")) == [False] * 39 + [True]
+    rig.start("job_worker")
+    with rig.inject_fault():
+        rig.open_gate()
+        wait_until(lambda: is_drained(recipe.jobs))
+    rig.stop_all()
+    assert journal.values("done") == ["page", "page"]
+    assert recipe.put_once("page")
+
+
+def test_get_a_status_and_result(rig):
+    recipe, journal = rig.load(recipes.RESULT), rig.journal
+    ticket = recipe.submit("scene")
+    assert recipe.statuses.get(ticket) == "queued"
+    [waiter] = rig.start("result_waiter", ticket)
+    rig.start_victim("value_worker")
+    wait_until(lambda: journal.values("start"))
+    assert recipe.statuses.get(ticket) == "started"
+    [other] = rig.start("value_worker")
+    with rig.inject_fault():
+        rig.open_gate()
+        rig.join(waiter)
+    rig.stop_all()
+    finisher = other if rig.ends_session else rig.victim
+    assert journal.values("got") == [finisher.pid]
+    assert (recipe.statuses.get(ticket), recipe.results.get(ticket)) == ("done", finisher.pid)
+    assert is_drained(recipe.jobs)
+
+
+def test_process_jobs_in_batches(rig):
+    recipe, journal = rig.load(recipes.BATCHES), rig.journal
+    for number in range(25):
+        recipe.jobs.put(number)
+    rig.start_victim("batch_worker", 0.1)
+    assert wait_until(lambda: journal.values("start")) == [list(range(10))]
+    rig.start("batch_worker")
+    with rig.inject_fault():
+        if rig.fault == "SIGTERM":
+            rig.victim.wait(TIMEOUT_S)  # its batch outlasts the grace period
+        rig.open_gate()
+        wait_until(lambda: is_drained(recipe.jobs))
+    rig.stop_all()
+    done = [number for batch in journal.values("done") for number in batch]
+    assert sorted(done) == list(range(25))
+
+
+def test_drop_old_jobs(rig):
+    recipe, journal = rig.load(recipes.OLD_JOBS), rig.journal
+    recipe.put_expiring("first", 600)
+    rig.start_victim("value_worker")
+    wait_until(lambda: journal.values("start"))
+    recipe.put_expiring("second", 600)
+    rig.start("value_worker")
+    wait_until(lambda: "second" in journal.values("start"))
+    recipe.put_expiring("old", 0.2)
+    recipe.put_expiring("fresh", 600)
+    with rig.inject_fault():
+        time.sleep(0.2)  # the old job expires while both workers are busy
+        rig.open_gate()
+        wait_until(lambda: is_drained(recipe.jobs))
+    rig.stop_all()
+    repeated = ["first"] if rig.ends_session else []
+    assert sorted(journal.values("start")) == [*repeated, "first", "fresh", "second"]
+
+
+def test_compute_a_missing_value_once(rig):
+    recipe, journal = rig.load(recipes.COMPUTE_ONCE), rig.journal
+    rig.start_victim("cache_reader", "key")
+    wait_until(lambda: journal.values("start"))
+    others = rig.start("cache_reader", "key", count=2)
+    wait_until(lambda: recipe.cluster.lock("computed/key").describe().waiting == 2)
+    with rig.inject_fault():
+        rig.open_gate()
+        rig.join(*others)
+    rig.join(*rig.processes)
+    survivors = 3 if rig.fault in ("SIGSTOP", "restart") else 2
+    assert journal.values("got") == [recipe.cache.get("key")] * survivors
+    assert len(journal.values("start")) == (1 if rig.fault == "restart" else 2)
+    assert len(journal.values("error")) == (1 if rig.fault == "SIGSTOP" else 0)
+
+
+def test_subscribe_by_pattern(rig):
+    recipe, journal = rig.load(recipes.PATTERN), rig.journal
+
+    def publish(numbers):
+        for number in numbers:
+            recipe.publish(f"order.{number}.{'paid' if number % 2 else 'new'}", number)
+
+    rig.start_victim("subscriber", "order.*.paid")
+    rig.start("subscriber", "order.*.paid")
+    publish(range(10))
+    with rig.inject_fault():
+        if rig.fault != "restart":
+            wait_until(lambda: len(recipe.events.subscribers()) == 1)
+        publish(range(10, 20))
+    wait_until(lambda: all(19 in journal.values("got", one) for one in rig.processes))
+    for process in rig.processes:
+        assert journal.values("got", process) == list(range(1, 20, 2))
+    rig.stop_all()

@@ -1,0 +1,228 @@
+"""Each recipe avoids its trap, and falls into it without the line that is there to avoid it.
+
+`tests/e2e/recipes` runs the same programs in several processes, under faults.
+"""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partialmethod
+from unittest import mock
+
+import pytest
+
+import folkmoot.sync
+from folkmoot.sync import Queue, Topic
+from tests.support import recipes
+from tests.support.polling import TIMEOUT_S, wait_until
+from tests.support.recipes import is_drained
+
+pytestmark = pytest.mark.heavy
+
+
+def defaults(owner, method, **options):
+    return mock.patch.object(owner, method, partialmethod(getattr(owner, method), **options))
+
+
+@contextmanager
+def after_each_job(hook):
+    """Call `hook` after the function of each new worker, before the worker acknowledges the job."""
+    make_worker = Queue.worker
+
+    def worker(queue, function, **options):
+        def run(job):
+            function(job)
+            hook()
+
+        return make_worker(queue, run, **options)
+
+    with mock.patch.object(Queue, "worker", worker):
+        yield
+
+
+def runs_requested_during_a_run(recipe):
+    finish = threading.Event()
+    workers = [recipe.make_worker(lambda job: finish.wait(TIMEOUT_S)) for _ in range(2)]
+    with workers[0], workers[1]:
+        wait_until(lambda: recipe.runs.status().waiting == 2)
+        for _ in range(5):
+            recipe.run_now()
+        status = recipe.runs.status()
+        finish.set()
+    assert status.running == 1, "runs overlap"
+    assert status.blocked == 1, "runs pile up"
+
+
+def job_put_during_a_pause(recipe):
+    done, deliveries = [], []
+    with after_each_job(lambda: deliveries.append(1)), ThreadPoolExecutor() as pool, recipe.cluster:
+        pool.submit(recipe.work, lambda job: done.append(job.attempt))
+        wait_until(lambda: recipe.jobs.status().waiting)
+        recipe.paused.set(1)
+        recipe.jobs.put("invoice")
+        wait_until(lambda: recipe.paused.describe().waiting or len(deliveries) > 50)
+        assert len(deliveries) <= 50, "the worker spins"
+        assert (recipe.jobs.size(), done) == (1, []), "the job is gone"
+        recipe.paused.set(0)
+        assert wait_until(lambda: done) == [1]
+
+
+def repeated_requests(recipe):
+    assert [recipe.put_once(key) for key in "aab"] == [True, False, True], "a duplicate was added"
+    accepted = {}
+
+    def request_again(job):
+        if job.value not in accepted:
+            accepted[job.value] = recipe.put_once(job.value)
+
+    with recipe.make_worker(request_again):
+        wait_until(lambda: is_drained(recipe.jobs))
+    assert accepted == {"a": True, "b": True}, "a request during the run was lost"
+
+
+def job_that_always_raises(recipe):
+    calls = []
+
+    def fail(value):
+        calls.append(value)
+        raise ValueError(value)
+
+    ticket = recipe.submit("bad")
+    with recipe.make_worker(fail):
+        wait_until(lambda: recipe.results.contains(ticket) or len(calls) > 3)
+    assert len(calls) == 3, "the worker never gives up"
+    assert (recipe.statuses.get(ticket), recipe.results.wait_for(ticket)) == ("failed", None)
+
+
+def job_that_never_reaches_the_end(recipe):
+    ticket = recipe.submit("crashes its worker")
+    for _ in range(10):
+        recipe.jobs.obtain().fail(delay=0)
+    with recipe.make_worker(str.upper):
+        wait_until(lambda: is_drained(recipe.jobs))
+    assert recipe.results.contains(ticket), "its waiters hang"
+    assert recipe.statuses.get(ticket) == "failed"
+
+
+def failure_just_after_the_result(recipe):
+    ticket = recipe.submit("a")
+    with after_each_job(mock.Mock(side_effect=OSError)), recipe.make_worker(str.upper):
+        wait_until(lambda: is_drained(recipe.jobs) or recipe.statuses.get(ticket) == "failed")
+    outcome = recipe.statuses.get(ticket), recipe.results.get(ticket)
+    assert outcome == ("done", "A"), "the result was overwritten"
+
+
+def interrupted_batch(recipe):
+    sizes = []
+
+    def wait_for_the_stop(batch):
+        sizes.append(len(batch))
+        batch[0].lost.wait(TIMEOUT_S)
+
+    for number in range(10):
+        recipe.jobs.put(number)
+    with defaults(Queue, "worker", grace=0), recipe.make_worker(wait_for_the_stop):
+        assert wait_until(lambda: sizes) == [10]
+    assert recipe.jobs.size() == 10, "jobs were acknowledged undone"
+
+
+def retry_among_new_jobs(recipe):
+    recipe.jobs.put("retry")
+    recipe.jobs.obtain().fail(delay=0)
+    recipe.jobs.put("urgent", priority=1)
+    for value in "ab":
+        recipe.jobs.put(value)
+    batches = []
+    with recipe.make_worker(lambda batch: batches.append([job.value for job in batch])):
+        wait_until(lambda: is_drained(recipe.jobs))
+    assert batches == [["urgent"], ["retry"], ["a", "b"]], "a retry shares its batch"
+
+
+def expired_job(recipe):
+    recipe.put_expiring("old", -1)
+    recipe.put_expiring("fresh", 600)
+    done = []
+    with recipe.make_worker(done.append):
+        wait_until(lambda: is_drained(recipe.jobs))
+    assert done == ["fresh"], "an old job ran"
+
+
+def simultaneous_misses(recipe):
+    compute, lock = mock.Mock(return_value=None), recipe.cluster.lock("computed/key")
+    with ThreadPoolExecutor(3) as pool, lock:
+        calls = [pool.submit(recipe.get_or_compute, "key", compute) for _ in range(3)]
+        wait_until(lambda: lock.describe().waiting == 3)
+    assert [call.result() for call in calls] == [None] * 3
+    assert compute.call_count == 1, "each caller computes"
+
+
+def subscription_after_a_gap(recipe):
+    recipe.events.configure(count=2)
+    since = recipe.events.publish({"subject": "start", "data": None})
+    for subject in "order.6.paid", "order.7.new", "order.7.paid":
+        recipe.publish(subject, None)
+    seen = []
+    with (
+        defaults(Topic, "on_message", since=since),
+        recipe.subscribe(
+            "order.*.paid", lambda event: seen.append(event["subject"]), lambda: seen.append("gap")
+        ),
+    ):
+        wait_until(lambda: "order.7.paid" in seen)
+    assert "gap" in seen, "the gap is not reported"
+    assert seen == ["gap", "order.7.paid"], "other subjects arrive"
+
+
+SCENARIOS = {
+    runs_requested_during_a_run: recipes.RUN_NOW,
+    job_put_during_a_pause: recipes.PAUSE,
+    repeated_requests: recipes.DUPLICATES,
+    job_that_always_raises: recipes.RESULT,
+    job_that_never_reaches_the_end: recipes.RESULT,
+    failure_just_after_the_result: recipes.RESULT,
+    interrupted_batch: recipes.BATCHES,
+    retry_among_new_jobs: recipes.BATCHES,
+    expired_job: recipes.OLD_JOBS,
+    simultaneous_misses: recipes.COMPUTE_ONCE,
+    subscription_after_a_gap: recipes.PATTERN,
+}
+
+# The scenario, the code to remove, what takes its place, and how the scenario then fails.
+REMOVALS = [
+    (runs_requested_during_a_run, ', key="digest"', "", "runs overlap"),
+    (runs_requested_during_a_run, ", size=2", "", "runs pile up"),
+    (job_put_during_a_pause, "worker.close()", "", "the worker spins"),
+    (job_put_during_a_pause, "job.put_back()", "", "the job is gone"),
+    (repeated_requests, "t.do(waiting.create, key, True, ttl=3600)", "", "a duplicate"),
+    (repeated_requests, "waiting.delete(job.value)", "", "during the run was lost"),
+    (job_that_always_raises, "job.attempt <= 3", "True", "never gives up"),
+    (job_that_never_reaches_the_end, ", attempts=0", "", "its waiters hang"),
+    (failure_just_after_the_result, "t.do(job.release)", "", "overwritten"),
+    (interrupted_batch, "first.check()", "", "acknowledged undone"),
+    (retry_among_new_jobs, "first.attempt == 1 and ", "", "shares its batch"),
+    (retry_among_new_jobs, "job.attempt > 1", "False", "shares its batch"),
+    (expired_job, 'time.time() < job.value["expires_at"]', "True", "an old job ran"),
+    (simultaneous_misses, "not cache.contains(key)", "True", "each caller computes"),
+    (subscription_after_a_gap, "isinstance(message, folkmoot.Resync)", "False", "not reported"),
+    (subscription_after_a_gap, 'fnmatchcase(message.value["subject"], pattern)', "True", "other"),
+]
+
+
+def run(scenario, changes=None):
+    with defaults(folkmoot.sync.Cluster, "queue", retry_delay=0.001):
+        recipe = recipes.load(SCENARIOS[scenario], "memory://", changes)
+    try:
+        scenario(recipe)
+    finally:
+        recipe.cluster.close()
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_a_recipe_avoids_its_trap(scenario):
+    run(scenario)
+
+
+@pytest.mark.parametrize(("scenario", "code", "replacement", "failure"), REMOVALS)
+def test_a_recipe_fails_without_its_safeguard(scenario, code, replacement, failure):
+    with pytest.raises(AssertionError, match=failure):
+        run(scenario, {code: replacement})

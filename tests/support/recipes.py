@@ -1,0 +1,39 @@
+"""Load the programs of docs/recipes.md."""
+
+from types import ModuleType
+
+from tests import ROOT
+from tests.support.snippets import GUIDE_URL, programs
+
+PAGE = "docs/recipes.md"
+
+RUN_NOW = "Run a scheduled job now"
+PAUSE = "Pause a queue"
+DUPLICATES = "Avoid duplicate jobs"
+RESULT = "Get a job's status and result"
+BATCHES = "Process jobs in batches"
+OLD_JOBS = "Drop old jobs"
+COMPUTE_ONCE = "Compute a missing value once"
+PATTERN = "Subscribe by pattern"
+
+
+def load(heading, url, changes=None):
+    """Run the program under a heading on the cluster at `url`, and return it as a module.
+
+    `changes` maps pieces of the program, which must each occur once, to their replacements.
+    """
+    text = (ROOT / PAGE).read_text(encoding="utf-8")
+    heading_line = text.splitlines().index(f"## {heading}") + 1
+    [(line, source)] = next(one for one in programs(PAGE, text) if one.line > heading_line).blocks
+    for old, new in {GUIDE_URL: repr(url), **(changes or {})}.items():
+        if source.count(old) != 1:
+            raise LookupError(f"{old!r} occurs {source.count(old)} times under {heading!r}")
+        source = source.replace(old, new)
+    module = ModuleType("recipe")
+    exec(compile("\n" * line + source, str(ROOT / PAGE), "exec"), vars(module))
+    return module
+
+
+def is_drained(queue):
+    status = queue.status()
+    return not (status.ready or status.blocked or status.delayed or status.running)
