@@ -81,7 +81,7 @@ class Connection(HttpToolsProtocol):
         is_complete = self._receiving_since is None
         return self._unanswered > 0 and is_complete and self.scheme == "http"
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parse the data, and enforce the limits on header size and pipelined requests.
 
         The parser would buffer a header of any length, so it gets pieces that fit the limit.
@@ -100,7 +100,7 @@ class Connection(HttpToolsProtocol):
             elif self._unanswered > _PIPELINE_MAX:
                 self.transport.abort()
 
-    def _parse(self, data: bytes) -> None:
+    def _parse(self, data: bytes | memoryview) -> None:
         """Feed data to the parser, ignoring Upgrade headers, which Java's client sends by default.
 
         The parser would drop the body of such a request, so the request is parsed again without the
