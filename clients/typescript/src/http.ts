@@ -1,3 +1,5 @@
+import { preferHttp1 } from "./http1.js";
+
 export interface ClientOptions {
   /** An access token, for a cluster with TLS. */
   token?: string | undefined;
@@ -155,7 +157,7 @@ export class Transport {
     }
   }
 
-  /** Leaves a route, and moves its streams. `fetch` closes the connection of an aborted request. */
+  /** Leaves a route, and moves its streams. Over HTTP/1.1, aborting a request closes its connection. */
   abandon(route: Route): void {
     this.leave(route);
     if (route.link.signal.aborted) return;
@@ -174,13 +176,14 @@ export class Transport {
     for (const [name, value] of Object.entries(request.query ?? {})) {
       if (value !== undefined) url.searchParams.set(name, String(value));
     }
-    const response = await fetch(url, {
+    const init: RequestInit = {
       method: request.method,
       headers: new Headers({ Prefer: `fail-fast, ${HEARTBEAT}`, ...this.#headers, ...request.headers }),
       body: request.body ?? null,
       redirect: "manual", // following one could turn a write into a GET that succeeds
       signal,
-    }).catch((cause) => fail(request, cause));
+    };
+    const response = await fetch(url, preferHttp1(url, init)).catch((cause) => fail(request, cause));
     if (response.ok) return response;
     const problem = await response.json().catch(() => undefined);
     if (problem?.applied) throw new FolkmootError(problem);

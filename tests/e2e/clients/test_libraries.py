@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from anyio.from_thread import start_blocking_portal
@@ -22,12 +24,16 @@ from tests import ROOT
 from tests.support.gateway.harness import process
 from tests.support.gateway.nginx import nginx
 from tests.support.network.proxy import relay, round_robin
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.timeout(180)
 
 HERE = Path(__file__).parent
 CLIENTS = ROOT / "clients"
 TSC = CLIENTS / "typescript/node_modules/.bin/tsc"
+UNDICI = ROOT / "build/undici/node_modules"
+NODES = os.environ.get("NODES", "").split()
+"""Other versions of Node, as commands or paths. If there are any, Node's tests may not skip."""
 OFFLINE = {"GOPROXY": "off", "npm_config_offline": "true"}
 TTL_S = 8
 
@@ -37,6 +43,12 @@ def run(line, cwd, **variables):
     done = subprocess.run(["sh", "-ec", line], cwd=cwd, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def skip_unless_nodes_are_named(reason):
+    if NODES:
+        pytest.fail(f"NODES is set, so this test must run, but it {reason}")
+    pytest.skip(reason)
 
 
 def readme_block(library, language):
@@ -63,7 +75,7 @@ def go(tmp_path_factory):
 @pytest.fixture(scope="module")
 def typescript(tmp_path_factory):
     if not (shutil.which("node") and shutil.which("npm") and TSC.exists()):
-        pytest.skip("needs node, npm and `npm install --prefix clients/typescript`")
+        skip_unless_nodes_are_named("needs node, npm and `npm install --prefix clients/typescript`")
     return install("typescript", "npm init --yes", tmp_path_factory)
 
 
@@ -93,6 +105,48 @@ def test_typescript(typescript, gateway):
     write_example("typescript", "ts", project / "main.ts", gateway)
     compile_it = f"{TSC} --strict --skipDefaultLibCheck --module nodenext main.ts"
     assert run(f"{compile_it} && node main.js", project) == "1n\n"
+
+
+@pytest.fixture(params=["node", *NODES])
+def node(request, typescript):
+    """The path of each Node to test."""
+    path = shutil.which(request.param)
+    assert path, f"NODES names {request.param}, which is not installed"
+    return os.path.abspath(path)
+
+
+@pytest.fixture
+def https_gateway(gateway, tmp_path):
+    """A gateway's URL behind nginx, which retires a connection after 20 requests, not 1,000."""
+    if not shutil.which("nginx"):
+        skip_unless_nodes_are_named("needs nginx")
+    with nginx(tmp_path, [urlsplit(gateway).port] * 2, "keepalive_requests 20;") as port:
+        wait_until((tmp_path / "nginx.pid").exists)
+        yield f"https://127.0.0.1:{port}"
+
+
+def run_node_tests(node, name, project, **variables):
+    shutil.copy(HERE / name, project)
+    report = run(f"{shlex.quote(node)} --test-reporter=tap {name}", project, **variables)
+    assert re.search(r"^# pass [1-9]", report, re.MULTILINE), report
+
+
+def test_typescript_behind_an_http2_proxy(node, typescript, https_gateway, tmp_path):
+    variables = {"GATEWAY": https_gateway, "NODE_EXTRA_CA_CERTS": str(tmp_path / "ca.crt")}
+    run_node_tests(node, "behind_nginx.mjs", typescript[0], **variables)
+
+
+def test_typescript_keeps_an_applications_ca_proxy_and_mocks(
+    node, typescript, https_gateway, tmp_path
+):
+    if not UNDICI.exists():
+        skip_unless_nodes_are_named("needs undici, which `make test-long` installs")
+    variables = {"GATEWAY": https_gateway, "CA_FILE": str(tmp_path / "ca.crt")}
+    own_version = subprocess.check_output([node, "-p", "process.versions.undici"])
+    # An older `fetch` cannot use the mocks of undici 8.
+    for name in ["undici7", "undici8"] if int(own_version.split(b".")[0]) >= 8 else ["undici7"]:
+        variables["UNDICI"] = str(UNDICI / name)
+        run_node_tests(node, "own_dispatcher.mjs", typescript[0], **variables)
 
 
 def build(name, go, typescript):

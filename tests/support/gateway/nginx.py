@@ -13,7 +13,7 @@ MANUAL = ROOT / "docs" / "gateway.md"
 
 
 @contextmanager
-def nginx(directory, gateway_ports):
+def nginx(directory, gateway_ports, directives=""):
     """Run the manual's configuration on free ports. Yield the one that it listens on."""
     (port,) = free_ports(1)
     text = re.search(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
@@ -28,7 +28,8 @@ def nginx(directory, gateway_ports):
     paths = "".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)
     (directory / "nginx.conf").write_text(
         "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}\n"
-        f"http {{ access_log off; gzip on; gzip_types application/json; {paths}\n{text}}}"
+        f"http {{ access_log off; gzip on; gzip_types application/json; {paths}\n"
+        f"{directives}\n{text}}}"
     )
     with subprocess.Popen(["nginx", "-p", directory, "-c", directory / "nginx.conf"]) as child:
         try:
