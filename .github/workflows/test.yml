@@ -78,6 +78,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
+          node-version: "26"
+      - name: Test the TypeScript library on that Node too
+        run: echo "NODES=$(command -v node)" >>"$GITHUB_ENV"
+      - uses: actions/setup-node@v5
+        with:
           node-version: "20"
       - run: npm install --prefix clients/typescript
       - uses: actions/setup-go@v6
