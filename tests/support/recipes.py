@@ -1,6 +1,6 @@
 """Load the programs of docs/recipes.md."""
 
-from types import ModuleType
+from types import SimpleNamespace
 
 from tests import ROOT
 from tests.support.snippets import GUIDE_URL, programs
@@ -18,7 +18,7 @@ PATTERN = "Subscribe by pattern"
 
 
 def load(heading, url, changes=None):
-    """Run the program under a heading on the cluster at `url`, and return it as a module.
+    """Run the program under a heading on the cluster at `url`, and return its globals.
 
     `changes` maps pieces of the program, which must each occur once, to their replacements.
     """
@@ -29,9 +29,9 @@ def load(heading, url, changes=None):
         if source.count(old) != 1:
             raise LookupError(f"{old!r} occurs {source.count(old)} times under {heading!r}")
         source = source.replace(old, new)
-    module = ModuleType("recipe")
-    exec(compile("\n" * line + source, str(ROOT / PAGE), "exec"), vars(module))
-    return module
+    recipe = SimpleNamespace()
+    exec(compile("\n" * line + source, str(ROOT / PAGE), "exec"), vars(recipe))
+    return recipe
 
 
 def is_drained(queue):
