@@ -47,6 +47,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.runtime.backend import IN_CALLBACK
+from folkmoot.core.runtime.failures import free_failure
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import held_words
@@ -512,6 +513,7 @@ class Election(Proxy, Watchable, Generic[V]):
         retry = Retry(self._client, NO_DEADLINE)
         while True:
             term: Term[V] | None = None
+            await free_failure()
             try:
                 async with self.lead(value=value, priority=priority, lease=lease) as term:
                     retry.succeeded()

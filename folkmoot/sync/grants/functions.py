@@ -15,22 +15,33 @@ from inspect import (
 )
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from folkmoot.core.client import call_hook
-from folkmoot.primitives.grants.guarded_grant import WrongFunction
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import (
     Grant,
+    Task,
     put_back_and_exit,
 )
+from folkmoot.sync.runtime.call import Failure
 from folkmoot.sync.runtime.thread import (
     is_left_behind,
     present_call,
 )
+from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")
 G = TypeVar("G", bound=Grant)
 R = TypeVar("R")
+
+_FAILED_JOBS: WeakValueDictionary[tuple[str, int], Failure] = WeakValueDictionary()
+"""The failures that have yet to be freed, by queue and job ID.
+
+A job can be delivered to another thread before the one in which it failed has freed its variables.
+"""
+at_fork(after_in_child=_FAILED_JOBS.clear)
 
 
 def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
@@ -104,8 +115,22 @@ def call_under(
             return answer
 
         try:
+            if isinstance(held, Task) and held.attempt > 1:
+                await _wait_until_freed(held)
             return await run_under(held, in_thread)
         finally:
+            if call.failure is not None and isinstance(held, Task):
+                _FAILED_JOBS[_key_of(held)] = call.failure
             await held.before_release(call.caller, has_returned=has_returned)
 
     return run_guarded
+
+
+async def _wait_until_freed(task: Task[Any]) -> None:
+    """Wait until the variables of the job's previous attempt are freed, if it failed here."""
+    if (failure := _FAILED_JOBS.get(_key_of(task))) is not None:
+        await failure.freed.wait()
+
+
+def _key_of(task: Task[Any]) -> tuple[str, int]:
+    return claim_of(task._async).resource.name, task.id  # noqa: SLF001

@@ -8,7 +8,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
 import anyio
@@ -17,6 +17,7 @@ import anyio.lowlevel
 from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import ON_BEHALF_OF
+from folkmoot.core.runtime.failures import CURRENT_CALL
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.runtime.blocks import Block
 from folkmoot.sync.runtime.host import Caller, pass_gate
@@ -30,6 +31,22 @@ _UNDO_TIMEOUT_S = 0.5
 
 The wait is limited because the undo may be waiting for an unreachable server.
 """
+
+
+class Failure:
+    """The exception of a function that `Call.call_back` ran, held for the function's thread.
+
+    The event loop thus never drops the exception's last reference, and so does not run the
+    finalizers of the function's variables.
+    """
+
+    def __init__(self, error: BaseException) -> None:
+        self.error: BaseException | None = error
+        """Only the function's thread clears this."""
+        self.is_handled = False
+        """Whether the event loop has asked the thread to drop the exception."""
+        self.freed = asyncio.Event()
+        """Set once the thread has dropped the exception, or the call has ended."""
 
 
 class Call(Generic[R]):
@@ -64,6 +81,7 @@ class Call(Generic[R]):
         "_value",
         "blocks",
         "error",
+        "failure",
     )
 
     def __init__(
@@ -81,6 +99,8 @@ class Call(Generic[R]):
         call, unless it is a release or other permitted cleanup.
         """
         self.error: BaseException | None = None
+        self.failure: Failure | None = None
+        """Set if the last function of `call_back` has raised, until its exception is freed."""
         self._caller = caller
         self._thread = thread
         self._function = function
@@ -137,6 +157,10 @@ class Call(Generic[R]):
                     f"process {os.getpid()} was forked in a function that process {process.pid} "
                     "passed to Folkmoot, and cannot return from it: end the child with os._exit()"
                 )
+            if self._is_finished:  # a call can end before the thread wakes for `_drop_failure`
+                break
+        if self.failure is not None:
+            self.failure.error = None
         if self.error is not None:
             raise self.error
         value: R = self._value
@@ -147,6 +171,12 @@ class Call(Generic[R]):
         alive.
         """
         self.error = self._interruption = None
+
+    def _drop_failure(self, failure: Failure) -> None:
+        self._thread.logs.wait_for_handlers()  # until then, a log record keeps the exception too
+        failure.error = None
+        with suppress(ClosedError):
+            self._thread.post(failure.freed.set)
 
     # These methods run in the event loop.
 
@@ -169,7 +199,7 @@ class Call(Generic[R]):
 
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
-        _CURRENT_CALL.set(ref(self))
+        CURRENT_CALL.set(ref(self))
         # The context may have been copied while the thread was bypassing the event loop with a
         # `DirectCall`. That call is either finishing here or was interrupted by a signal handler.
         # This task must not send operations through it.
@@ -201,6 +231,8 @@ class Call(Generic[R]):
             self.error = error
         if self.blocks:
             self._leave_blocks()
+        if self.failure is not None:
+            self.failure.freed.set()
         # Free the task in the event loop. In the calling thread, Python would discard a Ctrl-C that
         # arrived during the task's finalizers.
         self._task, self._scope, self._is_finished = None, None, True
@@ -278,18 +310,21 @@ class Call(Generic[R]):
         interrupts the call. Other exceptions, such as `KeyboardInterrupt` and `SystemExit`, always
         propagate.
         """
+        if self.failure is not None:
+            await self.free_failure()
         await self._end_if_interrupted()
         ended = self._callback_done = asyncio.Event()
-        outcome: list[Any] = [None, None]
+        result: Any = None
         process = this_process()
 
         def run_in_caller() -> None:
+            nonlocal result
             try:
-                outcome[0] = function()
+                result = function()
             except BaseException as error:
                 if process is not this_process():
                     raise  # the function has forked, and no task awaits the outcome in this child
-                outcome[1] = error
+                self.failure = Failure(error)
             if process is this_process():
                 self._thread.post(ended.set)
 
@@ -305,11 +340,24 @@ class Call(Generic[R]):
                 raise
             await self._end_if_interrupted()
         except asyncio.CancelledError:
-            if outcome[1] is None or isinstance(outcome[1], Exception):
+            if self.failure is None or isinstance(self.failure.error, Exception):
                 raise
-        if outcome[1] is not None:
-            raise outcome[1]
-        return outcome[0]
+        if self.failure is not None and self.failure.error is not None:
+            raise self.failure.error
+        return result
+
+    async def free_failure(self) -> None:
+        """Have the thread drop the exception of its last function, and wait until it has.
+
+        The wait can be cancelled, so that a slow finalizer does not keep a worker from closing.
+        """
+        if (failure := self.failure) is not None:
+            if not failure.is_handled:
+                failure.is_handled = True
+                self._callback = partial(self._drop_failure, failure)
+                self._open_gate()
+            await failure.freed.wait()
+            self.failure = None
 
     def _on_loss(self, error: FolkmootError) -> None:
         """Interrupt the call because the grant of an enclosing `with` block was lost or revoked.
@@ -343,16 +391,8 @@ class Call(Generic[R]):
         await anyio.lowlevel.checkpoint_if_cancelled()
 
 
-_CURRENT_CALL: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
-"""The call that the current task serves.
-
-The reference is weak because the call owns this context. With a cycle, only the garbage collector
-would free calls, and new calls could not reuse memory that is still in the CPU cache.
-"""
-
-
 def present_call() -> Call[Any]:
     """Return the blocking call that the event loop's current task is running for a thread."""
-    call = _CURRENT_CALL.get()()
+    call = reference() if (reference := CURRENT_CALL.get()) is not None else None
     assert call is not None, "a call lives while its task does"
-    return call
+    return cast("Call[Any]", call)

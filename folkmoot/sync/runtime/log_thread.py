@@ -23,6 +23,8 @@ WAITING_MAX = 10_000
 """The most log records that can be queued for the handlers. Further records are dropped."""
 LOG_WITHIN_S = 0.5
 """How long an exit or a fork waits for the queued log records to be handled."""
+_CATCH_UP_S = 0.1
+"""How long the thread of a failed job waits for the handlers, before it frees the exception."""
 _LOGGERS = (*loggers.ALL, loggers.event_loop)
 """Every logger that the event loop uses. `LogForwarder` is added to each as a filter, because child
 loggers do not inherit filters.
@@ -49,7 +51,7 @@ class LogForwarder(logging.Filter, ABC):
         self._is_in_loop = is_in_loop
         self._process = os.getpid()
         self._waiting = native.SimpleQueue[Callable[[], None] | None]()
-        self._is_flushing = self._is_dropping = False
+        self._is_flushing = self._is_dropping = self._is_behind = False
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Divert a record of the event loop to the queue, or drop it if the queue is full.
@@ -72,6 +74,22 @@ class LogForwarder(logging.Filter, ABC):
     def flush(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for the queued log records, unless an earlier flush is pending."""
         self._flush(self._host.new_gate(), timeout_s)
+
+    def wait_for_handlers(self) -> None:
+        """Wait briefly until the queued records have been handled.
+
+        After a timeout, no call waits until the handlers have caught up, so that a slow handler
+        does not slow down a worker.
+        """
+        if not self._is_behind:
+            gate = self._host.new_gate()
+            self._put(gate.release)
+            if not gate.acquire(timeout=_CATCH_UP_S):
+                self._is_behind = True
+                self._put(self._note_caught_up)
+
+    def _note_caught_up(self) -> None:
+        self._is_behind = False
 
     def close(self, timeout_s: float) -> None:
         """Flush and stop, once the event loop has ended."""
