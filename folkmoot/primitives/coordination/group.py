@@ -14,6 +14,8 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
+from anyio.lowlevel import checkpoint
+
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.first_call import (
     checks_sizes,
@@ -42,6 +44,11 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 V = TypeVar("V")
+
+_UNINTERRUPTED_WEIGHTS = 1_000_000
+"""Up to this many pairs of key and member, `assign` does not yield, so calls return in order."""
+_STEP_WEIGHTS = 8192
+"""How many pairs a larger call weighs before it lets the event loop send heartbeats."""
 
 
 @lazy_attrs.frozen
@@ -196,7 +203,11 @@ class Group(Mapped[V], Watchable, Generic[V]):
             return found
         wanted = sorted(set(keys))
         least, rest = divmod(len(wanted), len(found))
-        for key in wanted:
+        is_large = len(wanted) * len(found) > _UNINTERRUPTED_WEIGHTS
+        step = max(1, _STEP_WEIGHTS // len(found))
+        for number, key in enumerate(wanted):
+            if is_large and number % step == 0:
+                await checkpoint()
             free = [name for name, has in found.items() if len(has) < least + (rest > 0)]
             has = found[max(free, key=lambda name: _weight(name, key))]
             has.append(key)
