@@ -16,6 +16,10 @@ The rules, in order of priority, which `tests/search/stops` checks with random c
    Exceptions: asyncio's child tasks are in no scope, so `ChildJob` needs that count for a job in
    one, unless its parent is an `asyncio.TaskGroup`. A job in an anyio child is also missed if the
    stop finds it in a thread, and it then starts a task group and awaits only in a shield.
+   `ChildJob` applies to every job inside a grant's block that another task has entered, which
+   includes the jobs of a worker that was started in that block. Before Python 3.13, a failing
+   `asyncio.TaskGroup` also raises the count, so a finished job can be put back. That stays: the
+   count cannot tell it from a caught cancellation, and repeating a job is better than losing it.
 2. A loss cancels at once and repeatedly. An orderly stop puts no shield around the block, so this
    also ends any cleanup inside it. Either kind cancels anyio's child tasks at once.
    Exceptions: those under "What is not stopped" in `docs/shutdown.md`.
