@@ -7,7 +7,7 @@ from typing import Any
 
 from folkmoot.core.client.client import Client
 from folkmoot.core.client.resource import Call
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.errors import FolkmootError, text_of
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.session.claim_states import Input
 from folkmoot.primitives.grants.claim import Claim
@@ -43,8 +43,10 @@ class TransactionRelease(Call[Any]):
         try:
             self.resource.client.issue(self)
             await self.wait()
-        except BaseException:
+        except BaseException as error:
             if self.may_be_applied:
+                # A transaction closes its operations while it handles the error that ended it.
+                claim.transaction_error = text_of(error.__context__ or error, repr)
                 self._end_sharers()
                 claim.apply(Input.TRANSACTION_UNKNOWN, RELEASED)
             elif self.error is None:  # otherwise `finished` has reported the refusal

@@ -9,6 +9,7 @@ import threading
 import time
 import types
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -18,7 +19,7 @@ from folkmoot.core.cancellation import shelter
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
 from tests.support.polling import wait_until
-from tests.support.processes import run_python
+from tests.support.processes import paused, run_python
 
 
 @pytest.fixture(scope="module")
@@ -99,6 +100,23 @@ def test_a_stopped_jobs_finalizers_run_outside_the_event_loop(cluster, monkeypat
     with queue.worker(job, ttl=0.05):
         wait_until(queue.dead)
     assert wait_until(collect) == [None]
+
+
+@pytest.mark.slow
+def test_a_job_whose_transaction_is_unanswered_may_have_been_acknowledged(jobs, url, caplog):
+    server = int(Path(url.removeprefix("shared://"), "LOCK").read_text().split()[1])
+
+    def job(task):
+        with paused(server), jobs.cluster.transaction(timeout=0.1) as transaction:
+            transaction.do(task.release)
+
+    jobs.put(1)
+    with jobs.worker(job):
+        report = wait_until(lambda: [one for one in caplog.messages if "acknowledged" in one])[0]
+    assert "may have been acknowledged" in report
+    assert "OutcomeUnknown" in report
+    assert "was lost: released" not in caplog.text
+    assert left_in(jobs) == []
 
 
 def test_a_stuck_thread_is_fenced_off_and_replaced(jobs, monkeypatch):

@@ -408,3 +408,29 @@ def test_a_pause_begins_the_grace_and_takes_no_job_until_it_is_resumed():
             await anyio.sleep(6)
 
     assert in_virtual_time(test, 3, 9) == []
+
+
+@pytest.mark.parametrize(("outage_s", "timeout_s"), [(2, 0.5), (30, None)], ids=["late", "expired"])
+def test_a_job_whose_transaction_is_unanswered_may_have_been_acknowledged(
+    caplog, outage_s, timeout_s
+):
+    async def worker(simulation):
+        async def job(task):
+            if task.attempt == 1:
+                simulation.partition("worker", seconds=outage_s)
+                async with cluster.transaction(timeout=timeout_s) as transaction:
+                    transaction.do(task.release)
+
+        async with folkmoot.open() as cluster:
+            await cluster.queue("jobs").put(1)
+            async with cluster.queue("jobs").worker(job):
+                await anyio.sleep(60)
+
+    async def main(simulation):
+        await simulation.start(worker, simulation, name="worker")
+
+    simulate(main)
+    assert any("may have been acknowledged" in one for one in caplog.messages)
+    assert "OutcomeUnknown" in next(one for one in caplog.messages if "been acknowledged" in one)
+    assert "was not acknowledged" not in caplog.text
+    assert "was lost: released" not in caplog.text
