@@ -26,8 +26,8 @@ def abandon(claim: Claim) -> None:
         if isinstance(guard, BlockGuard):
             guard.forget_task()
     if claim.has_block and claim.is_granted:
-        warn_of_abandoned(claim)
         Collector(claim).schedule()
+        warn_of_abandoned(claim)
 
 
 def abandon_inside(job: Claim) -> None:

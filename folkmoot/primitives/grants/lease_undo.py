@@ -63,8 +63,8 @@ class LeaseUndo(Undo):
 
     def run_out(self) -> None:
         """End the caller's wait. The command continues in the background."""
-        self.warn()
         self.waiter.set_exception(OutcomeUnknown(f"{self.describe()}: no answer"))
+        self.warn()
 
     def warn(self) -> None:
         """Log once that the command is unconfirmed."""
@@ -81,8 +81,8 @@ class LeaseUndo(Undo):
                 on_answer(self)
             super().finished()
         elif self.resource.client.has_ended:
-            self.warn()
             super().finished()
+            self.warn()
         else:
             self.earlier.add(self)
             self._is_in_first_session = False
@@ -93,8 +93,8 @@ class LeaseUndo(Undo):
     def _replace_if_late(self) -> None:
         if self._has_caller or self._is_in_first_session or self.sequence or self.answered:
             return
-        self.warn()
         if self._late is None:
             self.resource.client.core.pipeline.withdraw(self)
         else:
             SentOperation.__init__(self, self.target, *self._late)  # keeps its place in the outbox
+        self.warn()

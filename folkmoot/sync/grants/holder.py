@@ -185,11 +185,11 @@ class Holder(Guard):
         super().stop()
         block = self.block
         if block is not None and (error := self._grant.error_of_loss()) is not None:
+            for on_loss in tuple(block.calls):
+                on_loss(error)
             if error.cause not in ORDERLY:
                 what = self._describe(error)
                 logger.warning("%s; its thread was notified, but cannot be stopped", what)
-            for on_loss in tuple(block.calls):
-                on_loss(error)
 
     def _count_stop(self) -> None:
         if not self._was_stopped:
