@@ -24,6 +24,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
+from folkmoot.core.diagnostics.usage_hints import blocking_form
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
 ROOT = Path(__file__).parents[1]
@@ -282,7 +283,6 @@ class Writer:
         }
         hints = _hints(name, node, is_entered="__aenter__" in method_names)
         hints |= {"Map": DICT_HINTS, "Lock": MUTEX_HINTS}.get(name, {})
-        hints.pop("mutex", None)  # only the async cluster lacks it
         lines = [
             f"@instead({_literal(hints)})\nclass {name}({base}):",
             _indented(_docstring(node, 4)),
@@ -414,15 +414,8 @@ def _hints(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]
     decorator = next(one for one in node.decorator_list if ast.unparse(one).startswith("instead("))
     assert isinstance(decorator, ast.Call), f"{name}: instead({{...}}) is needed"
     forms: dict[str, str] = ast.literal_eval(decorator.args[0])
-    hints = {
-        mistake: re.sub(r"\((await )([^()]*\(\))\)", r"\2", form)
-        .replace("await ", "")
-        .replace("async ", "")
-        .replace("folkmoot.open", "folkmoot.sync.open")
-        for mistake, form in forms.items()
-    }
     omitted = {"async with", "with"} if is_entered else {"async with"}
-    return {mistake: form for mistake, form in hints.items() if mistake not in omitted}
+    return {one: blocking_form(form) for one, form in forms.items() if one not in omitted}
 
 
 def _literal(hints: dict[str, str]) -> str:

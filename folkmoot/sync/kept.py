@@ -7,7 +7,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
-from folkmoot.core.diagnostics.usage_hints import NeedsEntering, instead
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering, answers_guesses, instead
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
@@ -95,6 +95,7 @@ class Kept(NeedsEntering, Generic[K]):
         return repr(self._entry)
 
 
+@answers_guesses
 class Membership(Kept[group.Membership[V]], Generic[V]):
     """A membership of a group, returned by `Group.join()`."""
 
@@ -146,6 +147,7 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
         return Watch(self._cluster, partial(self._use().messages, buffer=buffer))
 
 
+@answers_guesses
 class Registration(Kept[registry.Registration]):
     """A registered service instance, returned by `Registry.register()`."""
 

@@ -25,7 +25,7 @@ from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import is_in_loop, run_later, this_process
 
 
-@instead({"release": "lease.revoke()"})
+@instead({})
 class Lease:
     """An owner of grants and keys that lasts until its TTL passes, whatever happens to the client.
 

@@ -41,13 +41,7 @@ from folkmoot.sync.runtime.thread import evaluate, is_in_loop, this_caller, this
 from folkmoot.sync.workers.sharing import Member, copy_of
 
 
-@instead(
-    {
-        "is_locked": "mutex.locked()  # true for any holder, not only for the caller",
-        "token": "mutex.grant.token",
-        "acquire(block=)": "mutex.acquire(blocking=False)",
-    }
-)
+@instead({"acquire(block=)": "mutex.acquire(blocking=False)"})
 class Mutex:
     """A distributed lock with the interface of `threading.Lock`, or of `threading.RLock`.
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
-from folkmoot.core.diagnostics.usage_hints import record_caller_line
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, record_caller_line
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.lease import async_argument
@@ -23,6 +23,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+@answers_guesses
 class Transaction:
     """An atomic group of writes: `with cluster.transaction() as t`.
 

@@ -12,6 +12,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.diagnostics.usage_hints import corrected
+from tests.support.hints import NAMES, SETUPS, Program, program_in_api
 
 pytestmark = [
     pytest.mark.real_time,
@@ -19,74 +20,8 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning"),
 ]
 
-SETUPS = {
-    "Barrier": "barrier = cluster.barrier(name, parties=1)",
-    "Counter": "counter = cluster.counter(name)",
-    "CounterMap": "counts = cluster.counter_map(name)",
-    "Election": "election = cluster.election(name); term = await election.acquire()",
-    "Group": "group = cluster.group(name)",
-    "IdGenerator": "ids = cluster.id_generator(name)",
-    "Latch": "latch = cluster.latch(name, count=0)",
-    "List": "items = cluster.list(name); await items.append(value)",
-    "Lock": "lock = cluster.lock(name)",
-    "Map": "m = cluster.map(name)",
-    "MultiMap": "m = cluster.multi_map(name)",
-    "Queue": "queue = cluster.queue(name); await queue.put(value)",
-    "RateLimiter": "limiter = cluster.rate_limiter(name, rate=10, per=1)",
-    "ReadWriteLock": "lock = cluster.read_write_lock(name)",
-    "Registry": "registry = cluster.registry(name)",
-    "Semaphore": "semaphore = cluster.semaphore(name, permits=3)",
-    "Set": "s = cluster.set(name)",
-    "SortedMap": "m = cluster.sorted_map(name)",
-    "Topic": "topic = cluster.topic(name)",
-    "Tree": "tree = cluster.tree(name); await tree.create(path, value)",
-    "Value": "value = cluster.value(name)",
-}
-NAMES = {"key": "k", "value": 7, "values": {"k": 7}, "position": 0, "path": "/a", "message": 7}
-NAMES |= {"element": "e", "elements": ["e"], "old": 1, "new": 2}
 
-
-class Program:
-    """Runs async code as it is, or without `async` and `await` on a sync cluster."""
-
-    def __init__(self, cluster):
-        self.api = folkmoot if isinstance(cluster, folkmoot.Cluster) else folkmoot.sync
-        self.names = {"cluster": cluster, "folkmoot": folkmoot, "name": "resource", **NAMES}
-
-    async def run(self, code):
-        await self.run_verbatim(code if self.api is folkmoot else re.sub("await |async ", "", code))
-
-    async def run_verbatim(self, code):
-        result = eval(compile(code, "hint", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), self.names)
-        if inspect.iscoroutine(result):
-            await result
-
-    async def error(self, mistake):
-        with pytest.raises((folkmoot.UsageError, AttributeError)) as caught:
-            await self.run(mistake)
-        return str(caught.value)
-
-    async def follow(self, hint):
-        """Run the steps of a hint, or its first alternative, and return the last step's value."""
-        code, indent = "", ""
-        for step in hint.split("` or `")[0].split("` to wait, or `")[0].split("` and then `"):
-            for line in step.split("` and `"):
-                is_block = line.endswith(":")
-                is_statement = is_block or line.startswith("del ")
-                code += indent + (line if is_statement else f"result = {line}") + "\n"
-                indent += " " * is_block
-        await self.run_verbatim(f"{code}{indent}pass")
-        return self.names.get("result")
-
-
-@pytest.fixture(params=["async", "sync"])
-async def program(request):
-    if request.param == "sync":
-        with folkmoot.sync.open("memory://") as cluster:
-            yield Program(cluster)
-    else:
-        async with folkmoot.open("memory://") as cluster:
-            yield Program(cluster)
+program = pytest.fixture(program_in_api, name="program", params=["async", "sync"])
 
 
 def hints_of(kind):
@@ -95,13 +30,11 @@ def hints_of(kind):
 
 
 @pytest.mark.slow
-async def test_every_hint_of_a_primitive_runs(program):
+async def test_every_hint_for_a_statement_or_an_option_runs(program):
     for kind, setup in SETUPS.items():
         for number, hint in enumerate(hints_of(getattr(program.api, kind))):
             program.names |= {**NAMES, "name": f"{kind}-{number}"}
             await program.run(setup.split(";")[0] if ".lead()" in hint else setup)
-            if "lock.release()" in hint:
-                await program.run("await lock.acquire()")
             if "as_dict()" in hint:
                 await program.run("m.set(key, value)")
             await program.follow(hint)
@@ -376,3 +309,39 @@ async def test_hold_as_a_decorator_names_exclusive(program):
     code = "try: cluster.lock('l').hold()(print)\nexcept TypeError: pass"
     [warning] = await warnings_of(program, code)
     assert "@cluster.exclusive(name)" in str(warning.message)
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    ["lock(name, 60)", "lock(name, ttl=30)", "lock(name, expire=30)", "semaphore(name, ttl=30)"],
+)
+async def test_a_hint_about_a_ttl_says_which_call_frees_the_grant(program, mistake):
+    text = await program.error(f"cluster.{mistake}")
+    frees, _, only_tells = text.partition("To only tell a block to stop")
+    assert ".acquire(ttl=" in frees
+    assert ".hold(ttl=" in only_tells
+    assert ".hold(ttl=" not in frees
+
+
+@pytest.mark.heavy
+async def test_the_error_for_an_unknown_option_names_the_method_that_was_called(program):
+    samples = {**NAMES, "keys": ["k"], "prefix": "k", "at": 0, "n": 1, "expected": 0, "size": 1}
+    samples |= {"if_value": 7, "if_version": 1, "service": "api", "count": 1}
+    wrong, tried = [], 0
+    for kind, setup in SETUPS.items():
+        program.names |= {**NAMES, "name": kind}
+        await program.run(f"it = {setup}")
+        for method, function in inspect.getmembers(getattr(folkmoot, kind), inspect.isfunction):
+            parameters = inspect.signature(function).parameters
+            if method[0] == "_" or "Unpack" not in str(parameters.get("options")):
+                continue
+            required = [name for name, one in parameters.items() if one.default is one.empty][1:-1]
+            program.names["given"] = {name: samples.get(name, 1) for name in required}
+            if (kind, method) == ("List", "extend"):
+                program.names["given"] = {"values": [7]}
+            text = await program.error(f"await it.{method}(**given, nonsense=1)")
+            if "nonsense=" in text:  # a counter map rejects `settings()` for another reason
+                wrong += [] if text.startswith(f"{kind}.{method}() takes no") else [text]
+                tried += 1
+    assert tried > 150
+    assert wrong == []

@@ -11,6 +11,7 @@ other modules are independent helpers:
     reminder          backoff for a warning that repeats
     printable         escapes external text, which must pass through it before being displayed
     usage_hints       errors that show the correct way to call the API
+    guessed_names     method names of other libraries, and their counterparts
     unapplied         warnings about ignored arguments, truncated results and unexpanded paths
     internal_members  hides library-only members of public classes
     lease_names       display names of leases

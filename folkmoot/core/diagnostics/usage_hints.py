@@ -3,8 +3,10 @@
 For `with lock:` on an async lock, Python reports only that the protocol is unsupported. A class can
 declare the correct form for each likely mistake:
 
-    @instead({"with": "async with lock:", "locked": "(await lock.describe()).holder"})
+    @instead({"with": "async with lock:"})
     class Lock: ...
+
+The hints for missing attributes, such as the methods of other libraries, are in `guessed_names.py`.
 
 The hints are added at run time, so type checkers still report the mistakes. Only two kinds of
 method are wrapped, and so become slower: those that a hint names, such as "release()", and
@@ -15,7 +17,7 @@ Caches, templates and dependency containers await, call or enter whatever appear
 there are no hints for `await` or a call, for `async with` in the sync API, or for entering a
 cluster. `tests/contracts/test_protocols.py` lists the statements that have one.
 
-Any layer may import this module, which imports only the foundation modules of `core`.
+Any layer may import this module, which imports only that table and the foundation modules.
 """
 
 from __future__ import annotations
@@ -24,14 +26,17 @@ import difflib
 import functools
 import inspect
 import os
+import re
 import sys
 import warnings
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextvars import ContextVar
 from operator import attrgetter
 from types import FunctionType
 from typing import Any, NoReturn, TypeVar, cast
 
+from folkmoot.core.diagnostics.guessed_names import CLIENT_GUESSES, GUESSES
 from folkmoot.core.errors import UsageError
 from folkmoot.core.lazy_attrs import Deferred
 
@@ -91,11 +96,20 @@ _VALUES = {
     "px": "in seconds",
     "ttl_ms": "in seconds",
     "timeout_ms": "in seconds",
-    "deadline": "in seconds from now",
+    "deadline": "in seconds from now, to limit only this call (a key expires with ttl=; a job "
+    "never expires)",
     "eta": "in seconds from now",
     "token": "with the grant itself",
 }
 """How the value must change too, if renaming the option is not enough."""
+_DESTRUCTIVE = {
+    *("abort", "break", "clear", "configure", "delete", "discard", "evict", "forget", "leave"),
+    *("limit", "modify", "pop", "popitem", "release", "remove", "replace", "reset", "resign"),
+    *("proclaim", "resize", "revoke", "set", "take", "touch", "update"),
+}
+"""The words in the names of methods that delete or overwrite data or settings."""
+_OWN_FORMS: dict[type, Mapping[str, str]] = {}
+"""The classes that answer guesses, each with the hints that it adds to `guessed_names.py`."""
 
 
 def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
@@ -122,13 +136,39 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
             elif isinstance(member, staticmethod):
                 setattr(kind, name, staticmethod(explained(member.__func__, forms)))
         # Define `__getattr__` only if a hint needs it, because it slows every attribute lookup.
-        if any(form.isidentifier() and form not in _STATEMENTS for form in forms):
-            inherited = getattr(getattr(kind, "__getattr__", None), "forms", {})
-            missing = _no_attribute({**inherited, **forms})
-            setattr(kind, "__getattr__", missing)  # noqa: B010 - mypy must not see it
-        return kind
+        names = {one: forms[one] for one in forms if one.isidentifier() and one not in _STATEMENTS}
+        return answers_guesses(kind, names) if names or kind.__name__ in GUESSES else kind
 
     return decorate
+
+
+def answers_guesses(kind: type[T], forms: Mapping[str, str] | None = None) -> type[T]:
+    """Decorate a class so that a missing attribute gets its hint, and no destructive suggestion.
+
+    `instead` does this for each class that has a table in `guessed_names.py`.
+    """
+
+    def missing(self: Any, name: str) -> object:
+        if of_mixin := getattr(super(kind, self), "__getattr__", None):
+            return of_mixin(name)
+        if not name.startswith("_") and not hasattr(type(self), name):
+            owner = next(one for one in type(self).__mro__ if one in _OWN_FORMS)
+            error, advice = _answer(owner, name)
+            text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
+            raise error(text, name=name, obj=self)
+        # Python has discarded the original error, which may have come from a property.
+        return self.__getattribute__(name)
+
+    if _OWN_FORMS.keys().isdisjoint(kind.__mro__):
+        setattr(kind, "__getattr__", missing)  # noqa: B010 - mypy must not see it
+    _OWN_FORMS[kind] = forms or {}
+    return kind
+
+
+def blocking_form(form: str) -> str:
+    """Return a hint of the async API as it is written with `folkmoot.sync`."""
+    form = re.sub(r"(?<!\w)\(await ([^()]*\(\w*\))\)", r"\1", form)
+    return re.sub("await |async ", "", form).replace("folkmoot.open", "folkmoot.sync.open")
 
 
 def explained(
@@ -314,12 +354,57 @@ def _refuse(statement: str, form: str) -> Callable[..., NoReturn]:
     return method
 
 
-def _no_attribute(forms: Mapping[str, str]) -> Callable[[object, str], NoReturn]:
-    def getattribute(self: object, name: str) -> NoReturn:
-        text = f"{type(self).__name__!r} object has no attribute {name!r}"
-        if name in forms:
-            text = f"{text}: write `{forms[name]}`"
-        raise AttributeError(text, name=name, obj=self)
+class MissingAttributeError(AttributeError):
+    """An `AttributeError` to which Python appends no "Did you mean".
 
-    vars(getattribute)["forms"] = forms  # for subclasses
-    return getattribute
+    The C code of Python 3.11 and 3.12 makes no suggestion for a subclass, and the `traceback`
+    module makes none for an error without a `name`. All other code sees `name` and `obj` as usual.
+    """
+
+    def __getattribute__(self, attribute: str) -> Any:
+        caller = cast("Any", inspect.currentframe()).f_back
+        if attribute == "name" and caller and caller.f_globals.get("__name__") == "traceback":
+            return None
+        return super().__getattribute__(attribute)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return AttributeError, *super().__reduce__()[1:]  # which every release can load
+
+
+@functools.lru_cache(maxsize=1024)  # `hasattr` asks too
+def _answer(kind: type, name: str) -> tuple[type[AttributeError], str]:
+    """Return the class of the error for a missing attribute, and the end of its message."""
+    similar = [one for one in dir(kind) if _may_be_suggested(one, name)]
+    if form := _attribute_hints(kind).get(name):
+        return MissingAttributeError if similar else AttributeError, f": write `{form}`"
+    harmless = [one for one in similar if _DESTRUCTIVE.isdisjoint(one.split("_"))]
+    if harmless == similar:
+        return AttributeError, ""
+    meant = corrected(name, [one for one in harmless if not one.startswith("_")])
+    return MissingAttributeError, f". Did you mean: {meant!r}?" if meant else ""
+
+
+def _may_be_suggested(member: str, guess: str) -> bool:
+    """Return whether the names are within the edit distance at which Python suggests a member.
+
+    Counting the letters that differ never overestimates that distance.
+    """
+    allowed = (len(member) + len(guess) + 3) // 6
+    shorter, longer = sorted([member.lower(), guess.lower()], key=len)
+    if len(longer) - len(shorter) > allowed:
+        return False
+    return (Counter(longer) - Counter(shorter)).total() <= allowed
+
+
+@functools.cache
+def _attribute_hints(kind: type) -> dict[str, str]:
+    """Return the hint for each guessed name of a class, including those that it inherits."""
+    rows: list[tuple[str, str]] = []
+    for owner in filter(_OWN_FORMS.__contains__, reversed(kind.__mro__)):
+        for (title, creation), table in CLIENT_GUESSES.items():
+            if owner.__name__ in (title, "Cluster"):
+                first = "" if owner.__name__ == title else f"{creation}` and `"
+                rows += [(names, first + form) for names, form in table.items()]
+        rows += [*GUESSES.get(owner.__name__, {}).items(), *_OWN_FORMS[owner].items()]
+    written = blocking_form if kind.__module__.startswith("folkmoot.sync.") else str
+    return {name: written(form) for names, form in rows for name in names.split()}

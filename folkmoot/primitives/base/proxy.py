@@ -11,6 +11,7 @@ import inspect
 import operator
 from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
+from types import FrameType
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple, Unpack
 
 from folkmoot.core.client import first_call
@@ -212,12 +213,22 @@ class Proxy:
 def _unknown(
     proxy: Proxy, options: Mapping[str, object], known: Mapping[str, object]
 ) -> UsageError:
-    """Return the error for unknown options, naming the nearest public method on the call stack."""
+    """Return the error for unknown options, naming the method that the application called."""
     frame: Any = inspect.currentframe()
-    # Skip the frames of `checks_sizes` too, which wraps some methods.
-    while frame.f_code.co_name.startswith("_") or frame.f_globals is vars(first_call):
+    while not _is_public(frame):
         frame = frame.f_back
-    method = frame.f_code
+    method, receiver = frame.f_code, proxy
+    # A built-in method may have passed its options on, as `Tree.set` does to `Map.replace`.
+    while frame and (module := frame.f_globals.get("__name__", "")).startswith("folkmoot."):
+        has_options = {"self", "options"}.issubset(frame.f_locals)
+        if module.startswith("folkmoot.primitives.") and has_options and _is_public(frame):
+            method, receiver = frame.f_code, frame.f_locals["self"]
+        frame = frame.f_back
     own = method.co_varnames[: method.co_argcount + method.co_kwonlyargcount]
-    where = f"{type(proxy).__name__}.{method.co_name}()"
-    return unknown_option(where, options, [*own, *known], dir(proxy))
+    where = f"{type(receiver).__name__}.{method.co_name}()"
+    return unknown_option(where, options, [*own, *known], dir(receiver))
+
+
+def _is_public(frame: FrameType) -> bool:
+    """Return whether a frame runs a public function, and not the wrapper of `checks_sizes`."""
+    return not frame.f_code.co_name.startswith("_") and frame.f_globals is not vars(first_call)

@@ -55,14 +55,7 @@ BarrierChange = Gathered | Resync[BarrierDescription]
 """An event from `Barrier.watch()`."""
 
 
-@instead(
-    {
-        "with": "await barrier.wait()",
-        "async with": "await barrier.wait()",
-        "n_waiting": "(await barrier.describe()).waiting",
-        "broken": "(await barrier.describe()).is_broken",
-    }
-)
+@instead({"with": "await barrier.wait()", "async with": "await barrier.wait()"})
 class Barrier(Waiting, Watchable):
     """A reusable barrier at which a fixed number of parties wait for each other.
 

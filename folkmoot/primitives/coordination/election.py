@@ -369,8 +369,6 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
     {
         "with": "async with election.lead() as term:",
         "async with": "async with election.lead() as term:",
-        "is_leader": "term.held  # or is_leader on the result of election.campaign()",
-        "release": "await term.resign()",
     }
 )
 class Election(Proxy, Watchable, Generic[V]):

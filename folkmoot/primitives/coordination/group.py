@@ -21,7 +21,7 @@ from folkmoot.core.client.first_call import (
     checks_sizes,
     local_limit_noted,
 )
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, instead
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
@@ -62,6 +62,7 @@ class GroupMessage:
     revision: int
 
 
+@answers_guesses
 class Membership(EphemeralEntry[V]):
     """A membership of a group, returned by `Group.join()`."""
 

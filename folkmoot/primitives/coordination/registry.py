@@ -22,7 +22,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.first_call import (
     local_limit_noted,
 )
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.old_servers import lacks_query
@@ -55,6 +55,7 @@ class Instance:
     is_healthy: bool = True
 
 
+@answers_guesses
 class Registration(EphemeralEntry[Instance]):
     """A registered service instance, returned by `Registry.register()`."""
 
@@ -83,7 +84,6 @@ class Registration(EphemeralEntry[Instance]):
     {
         "with": 'async with registry.register("api", "10.0.0.1:80"):',
         "async with": 'async with registry.register("api", "10.0.0.1:80"):',
-        "discover": 'await registry.instances("api")',
     }
 )
 class Registry(Mapped[Instance], Watchable):

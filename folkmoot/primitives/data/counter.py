@@ -75,20 +75,7 @@ CounterChange = Counted | Resync[int]
 """An event from `Counter.watch()`."""
 
 
-@instead(
-    {
-        "incr": "await counter.add(1)",
-        "increment": "await counter.add(1)",
-        "decr": "await counter.add(-1)",
-        "decrement": "await counter.add(-1)",
-        "value": "await counter.get()",
-        "reset": "await counter.set(0)",
-        "inc": "await counter.add(1)",
-        "dec": "await counter.add(-1)",
-        "+=": "await counter.add(1)",
-        "-=": "await counter.add(-1)",
-    }
-)
+@instead({"+=": "await counter.add(1)", "-=": "await counter.add(-1)"})
 class Counter(Waiting, Watchable):
     """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`.
 

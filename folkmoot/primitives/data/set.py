@@ -30,8 +30,6 @@ if TYPE_CHECKING:
         "for": "for element in await s.elements():",
         "async for": "async with s.watch() as changes:",
         "len": "await s.size()",
-        "remove": "await s.discard(element)",
-        "update": "await s.add_many(elements)",
     }
 )
 class Set(Mapped[bytes], Watchable):

@@ -47,9 +47,6 @@ V = TypeVar("V")
         "x[key] =": "await tree.set(path, value)",
         "in": "await tree.contains(path)",
         "for": "for name in await tree.children(path):",
-        "exists": "await tree.contains(path)",
-        "get_children": "await tree.children(path)",
-        "ensure_path": "await tree.create(path, value, parents=True)",
     }
 )
 class Tree(Mapped[V], Watchable, Generic[V]):

@@ -23,13 +23,7 @@ from folkmoot.primitives.watching.watch import Watch
 V = TypeVar("V")
 
 
-@instead(
-    {
-        "with": "await value.get()",
-        "value": "await value.get()",
-        "compare_and_set": "await value.replace(new, if_value=old)",
-    }
-)
+@instead({"with": "await value.get()"})
 class Value(Mapped[V], Watchable, Generic[V]):
     """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 

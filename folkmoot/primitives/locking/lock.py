@@ -95,14 +95,8 @@ LockChange = Granted | Released | Lost | Resync[LockDescription]
 @instead(
     {
         "with": "async with lock:",
-        "locked": "(await lock.describe()).holder",
-        "try_acquire": "await lock.acquire_nowait()",
         "acquire(blocking=)": "await lock.acquire()` to wait, or `await lock.acquire_nowait()",
         "acquire()": "await lock.acquire(timeout=5)` to wait, or `await lock.acquire_nowait()",
-        "unlock": "await lock.release()",
-        "token": "async with lock as held:` and `held.token",
-        "held": "async with lock as held:` and `held.held",
-        "owned": "async with lock as held:` and `held.held",
     }
 )
 class Lock(Entered, Watchable):

@@ -25,8 +25,6 @@ from folkmoot.primitives.locking.read_write_lock_machine import ReadWriteLockMac
     {
         "with": "async with lock.read():` or `async with lock.write():",
         "async with": "async with lock.read():` or `async with lock.write():",
-        "acquire": "await lock.acquire_read()` or `await lock.acquire_write()",
-        "hold": "async with lock.read():` or `async with lock.write():",
     }
 )
 class ReadWriteLock(Shared):

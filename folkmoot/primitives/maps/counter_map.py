@@ -23,13 +23,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@instead(
-    {
-        "with": "await counts.add(key)",
-        "+=": "await counts.add(key)",
-        "incr": "await counts.add(key)",
-    }
-)
+@instead({"with": "await counts.add(key)", "+=": "await counts.add(key)"})
 class CounterMap(Map[int]):
     """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
 

@@ -176,16 +176,6 @@ def creation_config(history: int | None, history_bytes: int | None) -> dict[str,
         "for": "for key, value in await m.items():",
         "async for": "async with m.watch() as changes:",
         "len": "await m.size()",
-        "update": "await m.set_many(values)",
-        "setdefault": "await m.create(key, value)` and then `await m.get(key)",
-        "put_if_absent": "await m.create(key, value)",
-        "set_if_absent": "await m.create(key, value)",
-        "setnx": "await m.create(key, value)",
-        "view": "async with m.cached() as view:",
-        "put": "await m.set(key, value)",
-        "add": "await m.create(key, value)",
-        "remove": "await m.delete(key)",
-        "incr": 'await cluster.counter_map("counts").add(key)',
     }
 )
 class Map(Proxy, Watchable, Generic[V]):

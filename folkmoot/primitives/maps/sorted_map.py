@@ -21,7 +21,7 @@ from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
 V = TypeVar("V")
 
 
-@instead({"with": "await m.get(key)", "min": "await m.first()"})
+@instead({"with": "await m.get(key)"})
 class SortedMap(Map[V], Generic[V]):
     """A `Map` with lookups by key order.
 

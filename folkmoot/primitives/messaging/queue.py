@@ -139,14 +139,6 @@ class QueueDescription:
         "async with": "async with queue.take() as task:",
         "for": "async with queue.take() as task:",
         "async for": "async with queue.take() as task:",
-        "put_nowait": "await queue.put(value)",
-        "get_nowait": "await queue.get(timeout=0)",
-        "clear": "while jobs := await queue.next(1000) + await queue.delayed(1000):` and "
-        "`for job in jobs:` and `await queue.discard(job)",
-        "purge": "while jobs := await queue.next(1000) + await queue.delayed(1000):` and "
-        "`for job in jobs:` and `await queue.discard(job)",
-        "qsize": "await queue.size()",
-        "task_done": "async with queue.take() as task:",
     }
 )
 class Queue(QueueOperator[V], Generic[V]):

@@ -154,13 +154,6 @@ class TopicDescription:
         "async for": "async with topic.subscribe() as messages:",
         "async with": "async with topic.subscribe() as messages:",
         "for": "async with topic.subscribe() as messages:",
-        "send": "await topic.publish(message)",
-        "put": "await topic.publish(message)",
-        "listen": "async with topic.subscribe() as messages:",
-        "get": "async with topic.subscribe() as messages:",
-        "receive": "async with topic.subscribe() as messages:",
-        "consume": "async with topic.cursor(name) as messages:",
-        "consumer": "async with topic.cursor(name) as messages:",
         "subscribe(group=)": "async with topic.cursor(name) as messages:",
     }
 )
