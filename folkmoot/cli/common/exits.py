@@ -121,6 +121,8 @@ OTHER_RELEASE = "speaks protocol version"
 _RELEASES = (
     "the servers run another release: use the CLI of that release, and see docs/upgrading.md"
 )
+PEER_EXPIRED = "TLS: certificate has expired"
+"""The text of a connection error if the server's certificate has expired, but its CA is trusted."""
 _TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs/security.md"
 # Matched by text: a timeout quotes the cause for each address, and a cause can come from a server
 # of an older release.
@@ -132,6 +134,7 @@ _HINT_BY_CAUSE = {
     TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
     "; clients connect to ": "use the server's client address in --url or FOLKMOOT_URL",
     "shared:///": "its server runs while a process has it open, and logs to .shared/server.log",
+    PEER_EXPIRED: "renew the server's certificate, or correct the clock; see docs/security.md",
     "TLS: ": _TLS_MISMATCH,
     "during the TLS handshake": _TLS_MISMATCH,
 }

@@ -26,7 +26,7 @@ from folkmoot.views.problems import State
 from folkmoot.views.queues import diagnose_queues
 
 HERE, CLUSTER = "this machine", "the cluster"
-_REJECTED = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
+_REJECTED = re.compile(f"TLS|handshake|closed|reset|Broken pipe|{OTHER_RELEASE}")
 """Matches the connection errors which show that a server is listening, but rejected the client."""
 _UPGRADE = "It runs a different release. Install the same one everywhere; see docs/upgrading.md."
 _unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
@@ -162,9 +162,13 @@ class Checkup:
             yield diagnosis.of_agreement("election timeout", timeouts, advice)
 
 
-def is_silence(error: FolkmootError) -> bool:
-    """Whether a request failed because no server is running, and not because one refused it."""
-    return isinstance(error, ConnectionLost) and not _REJECTED.search(str(error))
+def is_silence(error: FolkmootError, *, ignoring: str = "") -> bool:
+    """Whether a request failed because no server is running, and not because one refused it.
+
+    The error has a cause for each address. The cause `ignoring` does not count as a refusal.
+    """
+    causes = str(error).replace(ignoring, "")
+    return isinstance(error, ConnectionLost) and not _REJECTED.search(causes)
 
 
 async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:

@@ -11,7 +11,7 @@ from typing import Any
 
 import anyio
 
-from folkmoot.cli.common.exits import CannotStart
+from folkmoot.cli.common.exits import PEER_EXPIRED, CannotStart
 from folkmoot.cli.common.members import STATUS_TIMEOUT_S, look
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
@@ -42,7 +42,10 @@ def check_server(options: Options, config: NodeConfig, machines: Sequence[type[M
             _ask, others or _running_server(config), options.timeout_or(STATUS_TIMEOUT_S)
         )
     except FolkmootError as error:
-        refusal = "" if is_silence(error) else str(error)
+        # A server's own expiry ends the handshake before it has seen the certificate under test.
+        refusal = "" if is_silence(error, ignoring=PEER_EXPIRED) else str(error)
+        if not refusal and PEER_EXPIRED in str(error):
+            options.notice("no server could verify this certificate, because theirs have expired")
     obstacles = [
         f"{one.topic}: {one.text}. {one.advice}".rstrip()
         for one in doctor_host.obstacles(config, status)

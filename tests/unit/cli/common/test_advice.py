@@ -33,6 +33,11 @@ def test_peer_port_is_not_reported_as_a_stopped_cluster():
     assert failure_of(error).hint == "use the server's client address in --url or FOLKMOOT_URL"
 
 
+def test_an_expired_server_certificate_is_not_blamed_on_the_ca():
+    error = ConnectionLost("no server answers: a:7400: TLS: certificate has expired")
+    assert failure_of(error).hint.startswith("renew the server's certificate")
+
+
 def test_key_that_resembles_a_connection_error_gets_no_advice():
     assert failure_of(Absent("'TLS: x' is not in map 'm'")).hint == ""
 
