@@ -23,6 +23,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.status import DeadLink
@@ -334,6 +335,10 @@ class PeerLink:
                 link.abort("the connection is not needed")
 
 
+def _is_placeholder(node_id: NodeId, address: str) -> bool:
+    return address == NodeConfig(node_id=node_id).member().peer_address
+
+
 class Peers:
     """This server's outgoing links to the other members.
 
@@ -399,10 +404,18 @@ class Peers:
 
     def follow(self, configuration: Configuration) -> None:
         """Open links to the current members, and schedule removed members' links to close."""
-        self.member_addresses = [info.peer_address for info in configuration.members.values()]
-        for node_id, info in configuration.members.items():
-            if node_id != self.lifecycle.identity.node_id:
-                self._ensure_link(node_id, info.peer_address)
+        own_id = self.lifecycle.identity.node_id
+        # A joining server passes through the cluster's earlier configurations. If the cluster began
+        # as an embedded node or a shared directory, those have a placeholder for an address.
+        addresses = {
+            node_id: info.peer_address
+            for node_id, info in configuration.members.items()
+            if own_id in configuration.members or not _is_placeholder(node_id, info.peer_address)
+        }
+        self.member_addresses = list(addresses.values())
+        for node_id, address in addresses.items():
+            if node_id != own_id:
+                self._ensure_link(node_id, address)
         leave_at = anyio.current_time() + LEAVE_TIMEOUTS * self.election_timeout_s
         for node_id, peer in self.links.items():
             link, known = peer.link, configuration.certificate_of(node_id)

@@ -54,6 +54,44 @@ async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: Me
     await until(lambda: sorted(nodes[0].server.peers.links) == [3, 4])
 
 
+@pytest.mark.parametrize("address", ["m1:1", "peer-1:1"])
+async def test_a_cluster_that_was_embedded_dials_only_real_addresses(
+    machines: MemoryNodes, monkeypatch: pytest.MonkeyPatch, address: str
+) -> None:
+    """An embedded node is registered at "peer-1:1", but a server can really have that address."""
+    dialed, connect = set(), MemoryTransport.connect
+
+    def recording(transport, address, *args, **options):
+        dialed.add(address)
+        return connect(transport, address, *args, **options)
+
+    def with_address(number, join):
+        config = config_of(number, join)
+        return attrs.evolve(config, peer_address=address) if number == 1 else config
+
+    machines.disks[1] = MemoryFiles()
+    async with (
+        MemoryTransport(machines.network, "m1") as transport,
+        Node(NodeConfig(), transport=transport, files=machines.disks[1]) as embedded,
+    ):
+        # A backup compacts the log, so that the next member starts from a snapshot.
+        await until(lambda: embedded.status()["applied_index"])
+        request = "snapshot_begin", embedded.status()["applied_index"]
+        await joining.ask_server(transport, embedded.client_address, request)
+        await until(lambda: embedded.status()["storage"]["compaction_index"])
+    monkeypatch.setattr("tests.support.nodes.config_of", with_address)
+    monkeypatch.setattr(MemoryTransport, "connect", recording)
+    await machines.start(1)
+    second = await machines.start(2, "m1:2")
+    await until(lambda: has_settled(second, [1, 2]))
+    await machines.stop(1)
+    await until(lambda: second.status()["dead_links"])
+    assert second.server.peers.links[NodeId(1)].addresses == (address,)
+    await machines.start(1)
+    await until(lambda: not second.status()["dead_links"])
+    assert dialed == {address, "m1:2", "m2:1"}
+
+
 async def test_a_client_beside_a_reader_does_everything_there(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     reader = await machines.start(2, "m1:2", votes=False)
