@@ -84,7 +84,13 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
         yield 0, Finding(State.WARNING, "limits", one.text, remedy_for(one.reading))
     if not warnings and not problems_of(view, MEASURES):
         yield 0, Finding(State.OK, "health", "members, disks and certificates are healthy")
+    # `check` omits this, because it would fail during the restarts that enable encryption.
+    is_encrypted = any(one.storage["key"] for one in view.members)
     for member in view.members:
+        if is_encrypted and member.status and not member.storage["key"]:
+            text = "it does not encrypt its data, but other members do"
+            advice = "Copy their keyring to it, set storage.keyring, and restart it."
+            yield member.node_id, Finding(State.WARNING, "encryption", text, advice)
         for changed in member.reported["replay_differences"]:
             text = f"replaying the log changed {changed['name']!r} (by entry {changed['index']})"
             yield member.node_id, Finding(State.WARNING, "replay", text, _REPLAY_ADVICE)

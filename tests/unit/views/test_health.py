@@ -89,6 +89,24 @@ def test_check_is_ok_between_the_restarts_that_enable_encryption(restarted, monk
     assert cli("check").out.startswith("FOLKMOOT OK")
 
 
+@pytest.mark.parametrize(
+    ("keys", "warned"),
+    [
+        (("a", None, "a"), [2]),
+        ((None, "a", None), [1, 3]),
+        ((None, None, None), []),
+        (("a", "b", "b"), []),  # during a rotation
+        (("a", "a"), []),  # member 3 is down
+    ],
+)
+def test_doctor_warns_if_only_some_members_encrypt(keys, warned):
+    found = view([1] * len(keys))
+    for member, key in zip(found.members, keys, strict=False):
+        member.storage["key"] = key
+    findings = [(at, one) for at, one in diagnosis.of_health(found) if one.topic == "encryption"]
+    assert [(at, one.state) for at, one in findings] == [(at, State.WARNING) for at in warned]
+
+
 def test_a_given_threshold_overrides_that_of_the_election_timeout():
     measures = with_limits({State.WARNING: ("sync=none",), State.CRITICAL: ("sync=400",)})
     assert not problems_of(view((300, 300, 300)), measures)
