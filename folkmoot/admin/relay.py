@@ -28,10 +28,15 @@ class Relay:
 
     Args:
         connect: Returns a new connection to the console, or raises `FolkmootError`.
+        check_change: Raises `FolkmootError` to refuse a request that would change the cluster.
     """
 
-    def __init__(self, connect: Callable[[], Awaitable[ByteStream]]) -> None:
-        self._connect = connect
+    def __init__(
+        self,
+        connect: Callable[[], Awaitable[ByteStream]],
+        check_change: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._connect, self._check_change = connect, check_change
         self.path = f"/{secrets.token_hex(16)}/"
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
@@ -55,6 +60,8 @@ class Relay:
             await send({"type": "http.response.body", "body": body})
 
     async def _forward(self, scope: Message, path: str, body: bytes) -> tuple[h11.Response, bytes]:
+        if path.startswith("/do/"):
+            await self._check_change()
         given = dict(scope["headers"])
         headers = [(name, given[name]) for name in _FORWARDED_HEADERS if name in given]
         headers += [(b"host", given.get(b"host", b"")), (b"content-length", b"%d" % len(body))]

@@ -10,7 +10,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.host import majority_capacity
 from folkmoot.core.diagnostics.status import MemberEntry, Status, StorageStatus, UpgradeStatus
-from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.errors import FolkmootError, NoLeader, UsageError
 from folkmoot.core.types import STALL_S
 from folkmoot.views.status_defaults import (
     NO_ENTRY,
@@ -243,6 +243,8 @@ class ClusterView:
     members: tuple[MemberView, ...]
     leader: MemberView | None
     """The member that reports being leader. If several do, it is the one with the highest term."""
+    joining: int = 0
+    """The ID of the server that answered, if it is joining and knows no members yet, or else 0."""
 
     @property
     def best(self) -> Status:
@@ -254,10 +256,32 @@ class ClusterView:
 
     def member(self, node_id: int) -> MemberView:
         """Return the member with this ID. Raises UsageError if there is none."""
+        self.check_joined()
         found = {one.node_id: one for one in self.members}
         if node_id not in found:
             raise UsageError(f"there is no member {node_id}: members are {sorted(found)}")
         return found[node_id]
+
+    def require_leader(self) -> MemberView:
+        """Return the leader. Raises NoLeader if none answered."""
+        if self.leader is None:
+            raise NoLeader(self.no_leader_in_words)
+        return self.leader
+
+    def check_joined(self) -> None:
+        """Raise NoLeader if only a joining server answered, so that the members are unknown."""
+        if self.joining:
+            raise NoLeader(self.no_leader_in_words)
+
+    @property
+    def no_leader_in_words(self) -> str:
+        """Why the view has no leader."""
+        if self.joining:
+            return (
+                f"member {self.joining} is still joining, and does not know the other members yet: "
+                "wait, or use the address of one of them"
+            )
+        return f"no leader: {self.up} of {len(self.members)} members responded"
 
     @property
     def has_formed(self) -> bool:
@@ -434,7 +458,9 @@ def merge(
         for member in entries
     )
     leader = next((view for view in views if leading and view.node_id == leading["node_id"]), None)
-    return ClusterView(views, leader)
+    # A server that joins gets the cluster's ID at once, but the members only with its data.
+    joining = (i for i, one in statuses.items() if one["cluster_id"] and not one["members"])
+    return ClusterView(views, leader, 0 if views else next(joining, 0))
 
 
 def _follows(status: Status, leading: Status, seen: MemberEntry | None) -> bool:

@@ -117,6 +117,7 @@ async def ask_best_informed(
 
 
 def _best_informed(view: ClusterView) -> MemberView:
+    view.check_joined()
     return view.leader or max(
         view.members, key=lambda one: one.status["applied_index"] if one.status else -1
     )
@@ -176,6 +177,22 @@ async def find_leader(options: Options, default_s: float = STATUS_TIMEOUT_S) -> 
     if isinstance(outcomes[0], FolkmootError):
         raise outcomes[0]
     return outcomes[0]
+
+
+def check_cluster_name(options: Options, view: ClusterView) -> None:
+    """Raise OtherCluster if `client.cluster` names another cluster than the one in the view.
+
+    A session checks that itself. A command that changes the cluster without one must call this.
+    """
+    expected = options.load().client.cluster
+    # A cluster from a release that did not store its name has the name in each server's settings.
+    names = {one.reported["cluster"]: one for one in view.members if one.reported["cluster"]}
+    if expected and names and expected not in names:
+        name, member = next(iter(names.items()))
+        raise OtherCluster(
+            f"{member.address_from_here} belongs to cluster {name!r:.80}, but client.cluster is "
+            f"{expected!r}: correct the URL or the setting"
+        )
 
 
 def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, Any]) -> bool:

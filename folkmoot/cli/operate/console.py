@@ -71,6 +71,7 @@ async def _serve(options: Options, root: str, port: int, signals: Signals) -> in
 
     from folkmoot.admin.http import HttpServer
     from folkmoot.admin.relay import Relay
+    from folkmoot.cli.common.members import check_cluster_name, survey
     from folkmoot.cli.common.shared_directory import connect_to_console, keep_serving
     from folkmoot.core.errors import ConfigError, ConnectionLost
 
@@ -83,9 +84,14 @@ async def _serve(options: Options, root: str, port: int, signals: Signals) -> in
             await keep_serving(root)
         return await connect_to_console(root)
 
+    async def check_change() -> None:
+        if options.load().client.cluster:
+            async with starting:  # a survey starts the server if none is running
+                check_cluster_name(options, await survey(options, options.timeout))
+
     await keep_serving(root)
     await (await connect()).aclose()  # fail now if the server has no console
-    relay = Relay(connect)
+    relay = Relay(connect, check_change)
     async with anyio.create_task_group() as tasks:
         try:
             url = await tasks.start(HttpServer(relay, f"127.0.0.1:{port}", None).run) + relay.path

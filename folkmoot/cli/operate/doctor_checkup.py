@@ -181,6 +181,8 @@ async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:
 
 
 def _not_begun(view: ClusterView) -> Finding:
+    if view.joining:
+        return Finding(State.WARNING, "health", view.no_leader_in_words)
     awaited = view.best["configuration"]["waiting_for"]
     text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
     advice = "The cluster starts when all initial members are running and accept each other."

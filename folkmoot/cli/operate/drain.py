@@ -55,9 +55,10 @@ def drain(options: Options, node: int, undo: bool, if_safe: bool) -> int:
 
 
 async def _drain(options: Options, node: int, *, undo: bool) -> int:
-    from folkmoot.cli.common.members import survey
+    from folkmoot.cli.common.members import check_cluster_name, survey
 
     view = await survey(options, ASK_TIMEOUT_S)
+    check_cluster_name(options, view)
     member = view.member(node)
     if member.status is None:
         raise ConnectionLost(f"member {node} at {member.client_address}: {member.trouble}")
@@ -77,9 +78,10 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
 
 
 async def _drain_if_safe(options: Options, node: int) -> int:
-    from folkmoot.cli.common.members import survey
+    from folkmoot.cli.common.members import check_cluster_name, survey
 
     view = await survey(options, options.timeout)  # a busy member must not count as down
+    check_cluster_name(options, view)
     member = view.member(node)
     is_up = member.status is not None
     risk = await _risk_of_stopping(options, view, member)

@@ -45,16 +45,20 @@ def transfer(options: Options, node: int | None) -> int:
 
 
 async def _show(options: Options) -> int:
-    found, view = await _leader(options)
-    return _print(options, found, view)
+    from folkmoot.cli.common.members import find_leader
+
+    view = await find_leader(options)
+    return _print(options, view.require_leader(), view)
 
 
 async def _transfer(options: Options, node: int) -> int:
     import anyio
 
-    from folkmoot.cli.common.members import ask_member, find_leader
+    from folkmoot.cli.common.members import ask_member, check_cluster_name, find_leader
 
-    before, view = await _leader(options)
+    view = await find_leader(options)
+    check_cluster_name(options, view)
+    before = view.require_leader()
     if node:
         view.member(node)
     if node != before.node_id:
@@ -77,16 +81,6 @@ async def _transfer(options: Options, node: int) -> int:
 
 def _moved(now: int, before: int, wanted: int) -> bool:
     return now == wanted if wanted else now != before
-
-
-async def _leader(options: Options) -> tuple[MemberView, ClusterView]:
-    from folkmoot.cli.common.members import find_leader
-    from folkmoot.core.errors import NoLeader
-
-    view = await find_leader(options)
-    if view.leader is None:
-        raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
-    return view.leader, view
 
 
 def _print(options: Options, member: MemberView, view: ClusterView) -> int:

@@ -130,6 +130,7 @@ async def best_member(options: Options) -> MemberView:
 
 
 def _best_of(options: Options, view: ClusterView) -> MemberView:
+    view.check_joined()
     member = view.leader or next((one for one in view.members if one.status), view.members[0])
     if view.leader is None:
         options.notice(f"the leader is unavailable: showing what member {member.node_id} last knew")

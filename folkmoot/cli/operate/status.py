@@ -155,6 +155,8 @@ async def show_members(options: Options) -> int:
         out.console().print(render(view))
     else:
         out.table(rows(view), COLUMNS)
+    if view.joining:
+        options.notice(view.no_leader_in_words)
     if view.upgrade and not out.as_json and not view.upgrade["finished"]:
         options.notice(typed(view.upgrade_in_words))
     if shared:
@@ -202,6 +204,7 @@ async def _sessions(
     """
     from folkmoot.cli.common.members import ask_member
 
+    view.check_joined()
     member = view.leader or next(member for member in view.members if member.status)
     arguments = (SESSIONS_SHOWN,) if first is None else (SESSIONS_SHOWN, first)
     found: list[dict[str, object]] = await ask_member(
@@ -324,6 +327,8 @@ def _headline(view: ClusterView) -> tuple[str, str]:
     A member's disk or memory shortage replaces "healthy", because `view.health` ignores shortages
     that do not block writes.
     """
+    if view.joining:
+        return f"member {view.joining} is joining", "bold yellow"
     short = [f"{one.shortage} on node {one.node_id}" for one in view.members if one.shortage]
     if short and view.health == "healthy":
         return ", ".join(short), "bold yellow"

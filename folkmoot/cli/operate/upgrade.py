@@ -69,21 +69,21 @@ def _confirm(options: Options, state: Mapping[str, Any], *, is_confirmed: bool) 
 
 async def _ready_leader(options: Options) -> tuple[MemberView, Mapping[str, Any]]:
     """Return the leader and its report on the upgrade. Raises if it cannot be finished."""
-    from folkmoot.cli.common.members import find_leader
-    from folkmoot.core.errors import BadCommand, NoLeader
+    from folkmoot.cli.common.members import check_cluster_name, find_leader
+    from folkmoot.core.errors import BadCommand
     from folkmoot.core.protocol.releases import lacks_newest_level
 
     view = await find_leader(options)
-    if view.leader is None:
-        raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
+    check_cluster_name(options, view)
+    leader = view.require_leader()
     # An older leader's upgrade report covers only the feature levels that its release knows.
     if lacks_newest_level(version := view.best["version"]):
-        obstacle = f"member {view.leader.node_id} runs {version}: upgrade it"
+        obstacle = f"member {leader.node_id} runs {version}: upgrade it"
     else:
         obstacle = view.best["upgrade"]["obstacle"]
     if obstacle:
         raise BadCommand(f"the upgrade cannot be finished, because {obstacle}")
-    return view.leader, view.best["upgrade"]
+    return leader, view.best["upgrade"]
 
 
 async def _finish(options: Options) -> int:

@@ -133,6 +133,8 @@ async def _status(options: Options, wanted: str, known: Collection[str], *, wait
 
 def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
     """Return why some data may not be encrypted with the key `wanted`, or "" if all of it is."""
+    if view.joining:
+        return view.no_leader_in_words
     for one in view.members:
         if one.status is None:
             return f"member {one.node_id} does not answer, and may need any key: start it"

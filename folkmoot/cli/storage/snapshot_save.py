@@ -94,9 +94,7 @@ async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
     while True:
         try:
             view = await find_leader(options)
-            if view.leader is not None:
-                return view, view.leader
-            raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
+            return view, view.require_leader()
         except (ConnectionLost, NoLeader) as error:
             if anyio.current_time() >= ends_at:
                 raise

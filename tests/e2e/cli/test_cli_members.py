@@ -257,6 +257,7 @@ def test_up_add_is_one_more_member_until_it_is_interrupted(
     operator.begin()
     url = f"folkmoot://{operator.servers.client[1]}"
     command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]
+    monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")  # an application's, which `up` ignores
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None

@@ -57,6 +57,24 @@ def test_only_the_printed_address_answers_and_it_outlasts_the_server(shared):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("expected", ["orders", "default"])
+def test_only_the_expected_cluster_can_be_changed(shared, expected):
+    with shared.open() as cluster:
+        cluster.map("flags").set("beta", True)
+        lease = cluster.lease(600)
+        console = shared.start(
+            "-m", "folkmoot", "console", "--json", FOLKMOOT_CLIENT_CLUSTER=expected
+        )
+        url = json.loads(console.stdout.readline())["console"]
+        with httpx.Client(headers=OWN_PAGE, timeout=30, trust_env=False) as http:
+            assert "beta" in http.post(f"{url}data/entries", json={"name": "flags"}).text
+            answer = http.post(f"{url}do/revoke_lease?id={lease.number}")
+        is_refused = expected == "orders"
+        assert ("client.cluster is 'orders'" in answer.text) == is_refused
+        assert len(cluster.leases()) == is_refused
+
+
+@pytest.mark.slow
 def test_a_failed_start_names_the_remedy(shared):
     with shared.open(), socket.create_server(("127.0.0.1", 0)) as taken:
         code, output = shared.cli("console", "--port", taken.getsockname()[1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
+from unittest import mock
 
 import anyio
 import pytest
@@ -20,6 +21,7 @@ from folkmoot.core.errors import (
     OutcomeUnknown,
 )
 from folkmoot.views.members import ClusterView, merge
+from tests.support.cli.runner import cli
 
 
 def view(index: int, commit_index: int, *, voter: bool, news: str = "") -> ClusterView:
@@ -158,6 +160,19 @@ def test_only_a_cluster_that_has_formed_is_sent_to_recover(monkeypatch, has_form
         demote(monkeypatch, [alone] * 2, [])
     assert ("folkmoot recover" in str(caught.value)) == has_formed
     assert ("has not formed" in str(caught.value)) != has_formed
+
+
+@pytest.mark.parametrize("storage", [{"key": "a"}, {"key": None}, {}])
+def test_member_add_names_the_keyring_beside_an_unchanged_command(monkeypatch, storage):
+    """Scripts run the printed command, and may set the keyring in the environment."""
+    status = view(5, 5, voter=True).best | {"storage": storage}
+    found = merge(status["members"], [("m1:1", status)])
+    monkeypatch.setattr(member, "_look", mock.AsyncMock(return_value=found))
+    monkeypatch.setattr(member, "_until", mock.AsyncMock(return_value=found))
+    monkeypatch.setattr(member, "_show", lambda *_: 0)
+    command, *others = cli("member add m3:2,m3:1").err.splitlines()
+    assert command.endswith(" server --data-dir DIR --address m3:2,m3:1 --join m1:1")
+    assert ("FOLKMOOT_STORAGE_KEYRING" in "".join(others)) == bool(storage.get("key"))
 
 
 def test_addresses_of_two_clusters_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
