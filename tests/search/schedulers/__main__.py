@@ -3,9 +3,9 @@
 import logging
 import sys
 
-from tests.search.schedulers import beats, jobs
+from tests.search.schedulers import beats, events, jobs
 from tests.search.steps import main
 
 if __name__ == "__main__":
     logging.disable()
-    sys.exit(main(__doc__, (jobs.generate, jobs.run), (beats.generate, beats.run)))
+    sys.exit(main(__doc__, *((one.generate, one.run) for one in (jobs, events, beats))))

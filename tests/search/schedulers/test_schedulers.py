@@ -6,7 +6,8 @@ import pytest
 from celery import beat
 
 from folkmoot.integrations import apscheduler, celery
-from tests.search.schedulers import beats, jobs
+from folkmoot.integrations._started_runs import StartedRuns
+from tests.search.schedulers import beats, events, jobs
 from tests.search.steps import Search
 from tests.support.sampling import scaled
 
@@ -17,7 +18,9 @@ AUTUMN = datetime(2027, 11, 7, 5, 50, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("first", range(0, scaled(5, 200), 5))
-@pytest.mark.parametrize(("module", "counted"), [(jobs, "runs"), (beats, "tasks sent")])
+@pytest.mark.parametrize(
+    ("module", "counted"), [(jobs, "runs"), (events, "runs"), (beats, "tasks sent")]
+)
 def test_random_schedules_run_as_without_an_election(module, counted, first):
     search = Search(module.generate, module.run, range(first, first + 5))
     assert not search.failed, search.report()
@@ -41,6 +44,34 @@ def test_a_run_that_a_slow_claim_drops_is_found_and_shrunk(monkeypatch):
     monkeypatch.setattr(apscheduler, "SLOW_S", 60)
     search = jobs_through(["wait", "fail_over", "slow_claim", "wait"])
     assert search.shrunk("too few runs")[1] == [("slow_claim", "job", 5)]
+
+
+DAILY = {"trigger": "cron", "hour": 2, "misfire_grace_time": 600, "coalesce": False}
+
+
+def events_through(*steps):
+    setup = {"zone": "UTC", "start": AUTUMN, "job": DAILY, "old_share": 0}
+    return Search(lambda _: (setup, steps), events.run, [0])
+
+
+def test_runs_of_the_former_leader_are_not_reported_as_missed():
+    search = events_through(("run", 3), ("idle", 9), ("fail_over", 0))
+    assert not search.failed, search.report()
+    assert (search.counts["runs"], search.counts["misses"]) == (3, 0)
+
+
+def test_a_run_that_no_leader_made_is_reported_as_missed():
+    search = events_through(("run", 1), ("outage", 24.5), ("fail_over", 0))
+    assert not search.failed, search.report()
+    assert (search.counts["runs"], search.counts["misses"]) == (1, 1)
+
+
+def test_a_false_report_and_a_hidden_miss_are_found(monkeypatch):
+    monkeypatch.setattr(StartedRuns, "remove_from", lambda self, job, times, now: times)
+    assert "a false miss" in events_through(("run", 1), ("idle", 9), ("fail_over", 0)).failed
+    monkeypatch.undo()
+    monkeypatch.setattr(StartedRuns, "_stored_series", lambda self, job: (1, 3e9))
+    assert "a hidden miss" in events_through(("outage", 30), ("fail_over", 0)).failed
 
 
 def test_a_beat_that_records_nothing_is_found(monkeypatch):
