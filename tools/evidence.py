@@ -128,7 +128,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     ),
 }
 """For each check: how much it covered, from its table."""
-CAVEATS = {"namespaces": "one fault cost locks in 3 of 11 repeats with 0.9.0"}
+CAVEATS = {"namespaces": "one fault can cost locks on a slow host"}
 """For a check that passes only sometimes: what the summary adds to its latest result."""
 
 

@@ -523,7 +523,7 @@ class NodeConfig:
     join: JoinConfig = attrs.field(factory=JoinConfig)
     priority: int = _number(1, 0, 100)
     """Leadership moves to the up-to-date server with the highest priority. A server with
-    priority 0 leads only if no other can."""
+    priority 0 keeps the leadership only if no other can lead."""
     zone: str = attrs.field(default="", validator=_text)
     """Failure domain, such as a data centre. Replacements are chosen from the same zone first."""
     replace_after_s: float = _number(0.0, 0.0, 1e7)

@@ -359,10 +359,10 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     a large number.
 
     --bytes counts keys, values, messages and jobs, plus 100 bytes each. It covers resources that
-    the client has written since the quota was set, or has created and may write. A shared resource
-    counts in full for each writer. One write or transaction can overshoot it. A client at the limit
-    can still take locks and jobs and create cursors, with names, labels and values of up to 64
-    bytes. Bound those with --resources.
+    the client has tried to write since the quota was set, or has created and may write. A shared
+    resource counts in full for each writer. One write or transaction can overshoot it. A client at
+    the limit can still take locks and jobs and create cursors, with names, labels and values of up
+    to 64 bytes. Bound those with --resources.
 
     --rate counts commands and reads. A burst is accepted and charged afterwards. A client that
     exceeds the rate by 2,000 requests a second is disconnected.
