@@ -120,7 +120,8 @@ class Connection(HttpToolsProtocol):
                 line = b"%s %s HTTP/%s" % (method, self.url, version.encode())
                 data = b"\r\n".join([line, *headers, b"", data[upgrade.args[0] :]])
                 self.parser = httptools.HttpRequestParser(self)
-        self._refuse(invalid("the request is not valid HTTP/1.1: is the URL percent-encoded?"))
+        hints = "is the URL percent-encoded? Is there exactly one Host header?"
+        self._refuse(invalid(f"the request is not valid HTTP/1.1: {hints}"))
 
     def on_headers_complete(self) -> None:
         """Start handling the request, unless it asks for an upgrade, which `_parse` deals with."""
