@@ -41,6 +41,8 @@ class Options:
         self.json = False
         self._timeout: float | None = None
         self.config: str | None = None
+        self._piped_config: bytes | None = None
+        """The content of --config if that is a pipe, which can be read only once."""
         self.debug = False
         self.tagged = False
         self.has_warned_of_form = False
@@ -170,8 +172,10 @@ class Options:
         document: dict[str, Given] = {}
         if self.config is not None:
             try:
-                with open(self.config, "rb") as file:
-                    data = file.read((CONFIG_MIB_MAX << 20) + 1)
+                if (data := self._piped_config) is None:
+                    with open(self.config, "rb") as file:
+                        data = file.read((CONFIG_MIB_MAX << 20) + 1)
+                        self._piped_config = None if file.seekable() else data
                 if len(data) > CONFIG_MIB_MAX << 20:
                     raise ConfigError(f"{self.config} is over {CONFIG_MIB_MAX} MiB: check the path")
                 is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # from PowerShell's `>`

@@ -1,5 +1,6 @@
 """Every command, against a cluster of an unexpected name and against a server that is joining."""
 
+import os
 from pathlib import Path
 
 import click
@@ -126,6 +127,15 @@ def test_a_read_without_a_session_ignores_the_name(line, server_url, requests):
     assert "client.cluster" not in done.text
 
 
+@pytest.mark.skipif(not Path("/dev/fd").is_dir(), reason="needs /dev/fd")
+def test_the_name_can_come_from_a_pipe(server_url):
+    reader, writer = os.pipe()
+    with open(reader, "rb"):
+        with open(writer, "w") as pipe:
+            pipe.write('[client]\ncluster = "staging"\n')
+        cli(f"--config /dev/fd/{reader} drain 1 --undo", 76, url=server_url)
+
+
 @pytest.mark.parametrize("expected", ["", "default"])
 @pytest.mark.parametrize("line", ["drain 1 --undo", "leader transfer 1", "upgrade finish --yes"])
 def test_the_expected_cluster_can_be_changed(line, expected, server_url, monkeypatch):
@@ -157,7 +167,7 @@ def joining_url(server_url):
 @pytest.mark.heavy
 @pytest.mark.parametrize("line", [*READS_WITHOUT_A_SESSION, *CHANGES_WITHOUT_A_SESSION])
 def test_a_joining_server_says_that_it_is_joining(line, joining_url):
-    code = 80 if line.startswith("member add") else READS_WITHOUT_A_SESSION.get(line, 69)
+    code = READS_WITHOUT_A_SESSION.get(line, 69)
     done = cli(f"{line} --timeout 0.01", code, url=joining_url)
     text = Path("report.json").read_text() if line.startswith("debug") else done.text
     assert "member 2 is still joining" in text
