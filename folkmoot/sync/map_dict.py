@@ -9,7 +9,6 @@ from copy import deepcopy
 from enum import Enum
 from typing import Any, Protocol, Self, TypeGuard, TypeVar, overload
 
-from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.primitives.maps.map_types import MapSnapshot
 
 V = TypeVar("V")
@@ -36,7 +35,6 @@ class _Map(Protocol[V]):
     def clear(self) -> int: ...
 
 
-@answers_guesses
 class MapDict(MutableMapping[str, V]):
     """A map as a `MutableMapping`. Create one with `cluster.map(name).as_dict()`.
 

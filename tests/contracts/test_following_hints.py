@@ -345,3 +345,8 @@ async def test_the_error_for_an_unknown_option_names_the_method_that_was_called(
                 tried += 1
     assert tried > 150
     assert wrong == []
+
+
+@pytest.mark.parametrize("proxy", ["lock(name)", "semaphore(name, permits=3)"])
+async def test_a_hint_about_an_option_of_hold_says_which_call_frees_the_grant(program, proxy):
+    assert "acquire(ttl=) frees" in await program.error(f"cluster.{proxy}.hold(expire=3)")

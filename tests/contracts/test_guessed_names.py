@@ -16,6 +16,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.diagnostics import usage_hints
 from folkmoot.core.diagnostics.guessed_names import CLIENT_GUESSES, GUESSES
 from folkmoot.primitives.coordination.group import Membership
 from folkmoot.primitives.coordination.registry import Registration
@@ -122,7 +123,7 @@ async def test_the_hint_for_every_guess_runs(program):
                     await program.follow(alternative)
             followed.add(title)
     await program.run("for one in opened: await one.close()")
-    assert followed >= GUESSES.keys() - {"Mutex", "Schedule"}
+    assert followed >= {title for title, table in GUESSES.items() if table} - {"Mutex"}
 
 
 @pytest.mark.heavy
@@ -165,7 +166,7 @@ def test_every_method_in_the_migration_tables_exists_or_has_a_hint(anyio_backend
 
 DESTRUCTIVE = re.compile(
     "delete|discard|remove|clear|^pop|replace|^set($|_)|_set$|reset|update|forget|revoke|evict"
-    "|resize|^configure|modify|touch"
+    "|resize|^configure|modify|touch|^release|^resign|^leave|^fail|^drain"
 )
 
 
@@ -179,7 +180,10 @@ def similar_names(method):
 @pytest.mark.parametrize("api", [folkmoot, folkmoot.sync], ids=["async", "sync"])
 def test_python_never_suggests_a_method_that_deletes_or_overwrites(api, anyio_backend):
     # The errors of a machine's context arise while the log is applied, so they must not change.
-    exported = [getattr(api, name) for name in api.__all__ if not name.endswith("Context")]
+    # Templates look up each key of a `MapDict` as an attribute first, which must stay fast.
+    exported = [
+        getattr(api, one) for one in api.__all__ if not one.endswith(("Context", "MapDict"))
+    ]
     tried = 0
     for kind in filter(inspect.isclass, [*exported, Membership, Registration]):
         for method, _ in inspect.getmembers(kind, inspect.isfunction):
@@ -190,6 +194,14 @@ def test_python_never_suggests_a_method_that_deletes_or_overwrites(api, anyio_ba
                 assert not any(map(DESTRUCTIVE.search, found)), (kind, guess, found)
                 tried += 1
     assert tried > 200
+
+
+def test_an_unrelated_name_is_not_compared_with_every_member(anyio_backend, monkeypatch):
+    """Code that tries an attribute before a key calls `hasattr` with names from its data."""
+    it = blank(folkmoot.sync.Map)
+    assert not hasattr(it, "customer_0")
+    monkeypatch.setattr(usage_hints, "dir", None, raising=False)
+    assert not hasattr(it, "customer_1")
 
 
 @pytest.mark.parametrize(
@@ -224,7 +236,7 @@ async def test_a_guessed_name_is_as_absent_as_any_other(program, kind, guess):
     assert (error.name, error.obj) == (guess, it)
     for copied in copy.copy(error), pickle.loads(pickle.dumps(error)):
         assert (type(copied), copied.args) == (AttributeError, error.args)
-    assert pickle.loads(pickle.dumps(type(error))) is type(error)
+    assert traceback.format_exception_only(error)[0].startswith("AttributeError: ")
 
 
 class Fallback:
@@ -254,10 +266,11 @@ class TestSubclass:
         del it.ttl
         assert "m.entry(key)" in hint_of(it, "ttl")
 
-    def test_the_error_of_a_property_is_not_replaced(self, api, anyio_backend):
-        it = blank(type("Own", (api.List,), {"lpop": property(lambda self: self.nonsense)}))
-        error = error_of(it, "lpop")
-        assert (str(error), error.name) == ("'Own' object has no attribute 'nonsense'", "nonsense")
+    def test_a_property_that_raises_runs_once(self, api, anyio_backend):
+        jobs = [1, 2]
+        it = blank(type("Own", (api.Queue,), {"subject": property(lambda _: jobs.pop().subject)}))
+        assert getattr(it, "subject", None) is None
+        assert jobs == [1]
 
 
 async def test_a_custom_proxy_keeps_its_own_members_of_those_names(program):

@@ -22,6 +22,7 @@ GUESSES: dict[str, dict[str, str]] = {
         "add_listener": "async with cluster.states() as changes:",
         "pipeline": "async with cluster.transaction() as t:  # only for writes",
         "get_lease_info": "(await cluster.find_lease(lease_id)).remaining",
+        "grant_lease": "await cluster.lease(60)",
         "refresh_lease": "await lease.renew()",
         "mutex": "async with cluster.lock(name):`, or in threads `folkmoot.sync.open().mutex(name)",
         "Lock get_lock": "cluster.lock(name)",
@@ -136,7 +137,6 @@ GUESSES: dict[str, dict[str, str]] = {
         "hold": "async with lock.read():` or `async with lock.write():",
     },
     "Registry": {"discover": 'await registry.instances("api")'},
-    "Schedule": {},  # only so that Python does not suggest `forget`
     "Semaphore": {
         "try_acquire": "await semaphore.acquire_nowait()  # raises WouldBlock if none is free",
         "locked": "state = await semaphore.describe()` and `state.held >= state.size",
@@ -158,7 +158,7 @@ GUESSES: dict[str, dict[str, str]] = {
     },
     "Transaction": {
         "commit execute multi": "async with cluster.transaction() as t:  # commits at its end",
-        "map set put": "t.do(cluster.map(name).set, key, value)",
+        "map set put set_data": "t.do(cluster.map(name).set, key, value)",
         "create": "t.do(cluster.map(name).create, key, value)",
         "delete": "t.do(cluster.map(name).delete, key)",
         "check watch": "t.do(cluster.map(name).check, key, if_version=version)",
@@ -170,6 +170,8 @@ GUESSES: dict[str, dict[str, str]] = {
         "alter alter_and_get": "await value.modify(function)",
     },
     "Worker": {"join": "await worker.wait()", "stop shutdown": "await worker.close()"},
+    # These are listed only so that Python does not suggest a method such as `release`.
+    **{name: {} for name in ("Campaign", "DoubleBarrier", "Grant", "Schedule")},
 }
 
 CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
@@ -177,10 +179,12 @@ CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
         "incr incrby": "await counter.add(1)",
         "decr decrby": "await counter.add(-1)",
     },
-    ("CounterMap", "counts = cluster.counter_map(name)"): {"hincrby": "await counts.add(key, 1)"},
+    ("CounterMap", "counts = cluster.counter_map(name)"): {
+        "hincrby": "await counts.add(key, 1)  # read it with counts.get(key)"
+    },
     ("List", "items = cluster.list(name)"): {
-        "rpush": "await items.append(value)",
-        "lpush": "await items.insert(0, value)",
+        "rpush": "await items.append(value)  # for jobs, use queue.put",
+        "lpush": "await items.insert(0, value)  # for jobs, use queue.put",
         "rpop": "await items.pop()  # raises OutOfBounds if the list is empty",
         "lpop": "await items.pop(0)  # raises OutOfBounds if the list is empty",
         "lrem": "await items.remove(value)  # removes only the first occurrence",
@@ -192,7 +196,7 @@ CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
         "get hget": "await m.get(key)",
         "mget hmget": "await m.get_many(keys)  # a dict of the keys that exist",
         "get_all": "await m.items()` or `await m.get_many(keys)",
-        "hgetall": "dict(await m.items())",
+        "hgetall hvals": "dict(await m.items())",
         "get_prefix": "await m.items(prefix=prefix)",
         "get_range": "await m.items(start=start, stop=stop)",
         "keys hkeys scan scan_iter": "await m.keys(prefix=prefix)",
@@ -203,14 +207,14 @@ CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
         "hset": "await m.set(key, value)",
         "setex": "await m.set(key, value, ttl=60)",
         "setnx hsetnx put_if_not_exists": "await m.create(key, value)  # None if the key exists",
-        "mset": "await m.set_many(values)",
+        "mset hmset": "await m.set_many(values)",
         "getset": "await m.get_and_set(key, value)",
         "expire": "await m.touch(key, ttl=60)",
         "persist": "await m.touch(key, ttl=None)",
         "getdel": "await m.pop(key)",
         "hdel unlink": "await m.delete(key)",
         "delete_prefix": "await m.delete_prefix(prefix)",
-        "watch": "async with m.watch(key=key) as changes:",
+        "watch add_watch_callback": "async with m.watch(key=key) as changes:",
         "watch_prefix": "async with m.watch(prefix=prefix) as changes:",
         "watch_once": "await m.wait_for(key)  # returns at once if the key exists",
     },
@@ -227,7 +231,7 @@ CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
     },
     ("Topic", "topic = cluster.topic(name)"): {
         "publish": "await topic.publish(message)",
-        "pubsub": "async with topic.subscribe() as messages:",
+        "pubsub subscribe": "async with topic.subscribe() as messages:",
         "psubscribe": "async with topic.subscribe() as messages:  # no patterns: filter them",
     },
     ("Tree", "tree = cluster.tree(name)"): {

@@ -105,7 +105,7 @@ _VALUES = {
 _DESTRUCTIVE = {
     *("abort", "break", "clear", "configure", "delete", "discard", "evict", "forget", "leave"),
     *("limit", "modify", "pop", "popitem", "release", "remove", "replace", "reset", "resign"),
-    *("proclaim", "resize", "revoke", "set", "take", "touch", "update"),
+    *("close", "drain", "fail", "proclaim", "resize", "revoke", "set", "take", "touch", "update"),
 }
 """The words in the names of methods that delete or overwrite data or settings."""
 _OWN_FORMS: dict[type, Mapping[str, str]] = {}
@@ -151,13 +151,9 @@ def answers_guesses(kind: type[T], forms: Mapping[str, str] | None = None) -> ty
     def missing(self: Any, name: str) -> object:
         if of_mixin := getattr(super(kind, self), "__getattr__", None):
             return of_mixin(name)
-        if not name.startswith("_") and not hasattr(type(self), name):
-            owner = next(one for one in type(self).__mro__ if one in _OWN_FORMS)
-            error, advice = _answer(owner, name)
-            text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
-            raise error(text, name=name, obj=self)
-        # Python has discarded the original error, which may have come from a property.
-        return self.__getattribute__(name)
+        error, advice = _answer(type(self), name)
+        text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
+        raise error(text, name=name, obj=self)
 
     if _OWN_FORMS.keys().isdisjoint(kind.__mro__):
         setattr(kind, "__getattr__", missing)  # noqa: B010 - mypy must not see it
@@ -198,6 +194,8 @@ def explained(
                 f"{function.__name__}({wrong}=)" if wrong else f"{function.__name__}()"
             )
             hint = f"write `{form}`" if form else _option_hint(wrong, names)
+            if function.__name__ == "hold" and _OPTIONS.get(wrong) == "ttl":
+                hint += ", which only tells the block to stop: acquire(ttl=) frees the grant"
             by_name = [f"{name}=" for name, one in names.items() if one.kind is one.KEYWORD_ONLY]
             if (
                 by_name
@@ -361,6 +359,8 @@ class MissingAttributeError(AttributeError):
     module makes none for an error without a `name`. All other code sees `name` and `obj` as usual.
     """
 
+    __module__, __qualname__ = "builtins", "AttributeError"  # for tracebacks and doctests
+
     def __getattribute__(self, attribute: str) -> Any:
         caller = cast("Any", inspect.currentframe()).f_back
         if attribute == "name" and caller and caller.f_globals.get("__name__") == "traceback":
@@ -374,14 +374,19 @@ class MissingAttributeError(AttributeError):
 @functools.lru_cache(maxsize=1024)  # `hasattr` asks too
 def _answer(kind: type, name: str) -> tuple[type[AttributeError], str]:
     """Return the class of the error for a missing attribute, and the end of its message."""
-    similar = [one for one in dir(kind) if _may_be_suggested(one, name)]
-    if form := _attribute_hints(kind).get(name):
-        return MissingAttributeError if similar else AttributeError, f": write `{form}`"
-    harmless = [one for one in similar if _DESTRUCTIVE.isdisjoint(one.split("_"))]
-    if harmless == similar:
+    form, destructive = _attribute_hints(kind).get(name), _destructive_members(kind)
+    if not (form or any(_may_be_suggested(one, name) for one in destructive)):
         return AttributeError, ""
-    meant = corrected(name, [one for one in harmless if not one.startswith("_")])
+    similar = [one for one in dir(kind) if _may_be_suggested(one, name)]
+    if form:
+        return MissingAttributeError if similar else AttributeError, f": write `{form}`"
+    meant = corrected(name, [one for one in similar if one not in destructive and one[0] != "_"])
     return MissingAttributeError, f". Did you mean: {meant!r}?" if meant else ""
+
+
+@functools.lru_cache
+def _destructive_members(kind: type) -> list[str]:
+    return [one for one in dir(kind) if not _DESTRUCTIVE.isdisjoint(one.split("_"))]
 
 
 def _may_be_suggested(member: str, guess: str) -> bool:
@@ -391,12 +396,12 @@ def _may_be_suggested(member: str, guess: str) -> bool:
     """
     allowed = (len(member) + len(guess) + 3) // 6
     shorter, longer = sorted([member.lower(), guess.lower()], key=len)
-    if len(longer) - len(shorter) > allowed:
+    if len(longer) - len(shorter) > allowed or len({*longer}.difference(shorter)) > allowed:
         return False
     return (Counter(longer) - Counter(shorter)).total() <= allowed
 
 
-@functools.cache
+@functools.lru_cache
 def _attribute_hints(kind: type) -> dict[str, str]:
     """Return the hint for each guessed name of a class, including those that it inherits."""
     rows: list[tuple[str, str]] = []
@@ -406,5 +411,6 @@ def _attribute_hints(kind: type) -> dict[str, str]:
                 first = "" if owner.__name__ == title else f"{creation}` and `"
                 rows += [(names, first + form) for names, form in table.items()]
         rows += [*GUESSES.get(owner.__name__, {}).items(), *_OWN_FORMS[owner].items()]
-    written = blocking_form if kind.__module__.startswith("folkmoot.sync.") else str
+    is_blocking = any(one.__module__.startswith("folkmoot.sync.") for one in kind.__mro__)
+    written = blocking_form if is_blocking else str
     return {name: written(form) for names, form in rows for name in names.split()}

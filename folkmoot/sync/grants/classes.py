@@ -22,6 +22,7 @@ from weakref import finalize, ref
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import NotHeld, UsageError
 from folkmoot.core.runtime.backend import running_loop
 from folkmoot.core.types import Duration
@@ -57,6 +58,7 @@ V = TypeVar("V")
 
 
 @internal("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use")
+@answers_guesses
 class Grant:
     """Ownership of a lock, permits, leadership or a job, with a fencing token.
 
