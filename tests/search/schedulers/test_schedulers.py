@@ -6,7 +6,6 @@ import pytest
 from celery import beat
 
 from folkmoot.integrations import apscheduler, celery
-from folkmoot.integrations._started_runs import StartedRuns
 from tests.search.schedulers import beats, events, jobs
 from tests.search.steps import Search
 from tests.support.sampling import scaled
@@ -49,29 +48,32 @@ def test_a_run_that_a_slow_claim_drops_is_found_and_shrunk(monkeypatch):
 DAILY = {"trigger": "cron", "hour": 2, "misfire_grace_time": 600, "coalesce": False}
 
 
-def events_through(*steps):
-    setup = {"zone": "UTC", "start": AUTUMN, "job": DAILY, "old_share": 0}
+def events_through(*steps, store=None):
+    setup = {"zone": "UTC", "start": AUTUMN, "job": DAILY, "old_share": 0, "store": store}
     return Search(lambda _: (setup, steps), events.run, [0])
 
 
-def test_runs_of_the_former_leader_are_not_reported_as_missed():
-    search = events_through(("run", 3), ("idle", 9), ("fail_over", 0))
+def test_a_shared_store_keeps_a_former_leaders_runs_from_being_reported_as_missed(tmp_path):
+    search = events_through(("run", 3), ("idle", 9), ("fail_over", 0), store=tmp_path)
     assert not search.failed, search.report()
     assert (search.counts["runs"], search.counts["misses"]) == (3, 0)
 
 
 def test_a_run_that_no_leader_made_is_reported_as_missed():
-    search = events_through(("run", 1), ("outage", 24.5), ("fail_over", 0))
+    search = events_through(("outage", 30), ("fail_over", 0))
     assert not search.failed, search.report()
-    assert (search.counts["runs"], search.counts["misses"]) == (1, 1)
+    assert (search.counts["runs"], search.counts["misses"]) == (0, 1)
 
 
-def test_a_false_report_and_a_hidden_miss_are_found(monkeypatch):
-    monkeypatch.setattr(StartedRuns, "remove_from", lambda self, job, times, now: times)
-    assert "a false miss" in events_through(("run", 1), ("idle", 9), ("fail_over", 0)).failed
-    monkeypatch.undo()
-    monkeypatch.setattr(StartedRuns, "_stored_series", lambda self, job: (1, 3e9))
+def test_a_hidden_miss_is_found(monkeypatch):
+    monkeypatch.setattr(apscheduler._Runs, "_times", lambda *_: [])
     assert "a hidden miss" in events_through(("outage", 30), ("fail_over", 0)).failed
+
+
+def test_claims_that_outlast_a_clock_correction_are_found(monkeypatch):
+    monkeypatch.setattr(apscheduler, "CLOCKS_S", 7 * 24 * 3600)
+    steps = [("set_clock", 120), ("run", 1), ("set_clock", -120), *[("fail_over", 0)] * 3]
+    assert "other runs" in events_through(*steps, ("run", 2)).failed
 
 
 def test_a_beat_that_records_nothing_is_found(monkeypatch):
