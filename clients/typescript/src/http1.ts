@@ -19,6 +19,8 @@ export function preferHttp1(url: URL, init: RequestInit): RequestInit {
   // Node creates these when it first needs a class such as `Headers`. Other runtimes have neither.
   const [legacy, current] = [globalDispatcher(1), globalDispatcher(2)];
   if (url.protocol !== "https:" || !legacy || !current) return init;
+  // A wrapper of `fetch` may choose its own dispatcher, for a CA or a proxy.
+  if (!String(fetch).includes("internal/deps/undici")) return init;
   // A mock can match a request's body only if `fetch` calls it directly.
   if (legacy.isMockActive || current.isMockActive) return init;
 
@@ -29,6 +31,5 @@ export function preferHttp1(url: URL, init: RequestInit): RequestInit {
       return current.dispatch({ ...options, allowH2: false }, handler);
     },
   };
-  // A wrapper of `fetch` that copies the options keeps its own dispatcher.
-  return Object.defineProperty(init, "dispatcher", { value: dispatcher, enumerable: false });
+  return Object.assign(init, { dispatcher });
 }

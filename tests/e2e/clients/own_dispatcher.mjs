@@ -73,6 +73,18 @@ for (const [owner, fetch] of Object.entries({ Node: nodeFetch, undici: undici.fe
       await writeAndRead(t);
     });
 
+    it("a wrapper of fetch uses its dispatcher unless the options have one", async (t) => {
+      const own = new undici.Agent({ connect: { ca } });
+      globalThis.fetch = (resource, init) => fetch(resource, { ...init, dispatcher: init.dispatcher ?? own });
+      await writeAndRead(t);
+    });
+
+    it("a wrapper of fetch assigns its dispatcher", async (t) => {
+      const dispatcher = new undici.Agent({ connect: { ca } });
+      globalThis.fetch = (resource, init) => fetch(resource, Object.assign(init, { dispatcher }));
+      await writeAndRead(t);
+    });
+
     it("a mock matches a request by its body", async (t) => {
       globalThis.fetch = fetch;
       const mock = new undici.MockAgent();
