@@ -72,7 +72,8 @@ def test_a_hidden_miss_is_found(monkeypatch):
 
 def test_claims_that_outlast_a_clock_correction_are_found(monkeypatch):
     monkeypatch.setattr(apscheduler, "CLOCKS_S", 7 * 24 * 3600)
-    steps = [("set_clock", 120), ("run", 1), ("set_clock", -120), *[("fail_over", 0)] * 3]
+    steps = [("set_clock", 120), ("run", 1), ("set_clock", -120), ("outage", 9)]
+    steps += [("fail_over", 0)] * 3
     assert "other runs" in events_through(*steps, ("run", 2)).failed
 
 
