@@ -46,7 +46,9 @@ class TransactionRelease(Call[Any]):
         except BaseException as error:
             if self.may_be_applied:
                 # A transaction closes its operations while it handles the error that ended it.
-                claim.transaction_error = text_of(error.__context__ or error, repr)
+                cause = error.__context__
+                is_error = isinstance(cause, Exception)
+                claim.transaction_error = text_of(cause, repr) if is_error else "a cancellation"
                 self._end_sharers()
                 claim.apply(Input.TRANSACTION_UNKNOWN, RELEASED)
             elif self.error is None:  # otherwise `finished` has reported the refusal

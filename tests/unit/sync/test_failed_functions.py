@@ -7,10 +7,12 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from traceback import walk_tb
+from unittest.mock import Mock
 
 import pytest
 
 import folkmoot
+from folkmoot.sync.runtime import log_thread
 from tests.support.polling import wait_until
 
 
@@ -40,6 +42,7 @@ def handler(monkeypatch):
 def _patient_threads(monkeypatch):
     """Keep a busy host from making the handler count as slow."""
     monkeypatch.setattr("folkmoot.sync.runtime.log_thread._CATCH_UP_S", 20)
+    monkeypatch.setattr("folkmoot.sync.runtime.log_thread._WAITING_SHARE", 1e6)
 
 
 class Variable:
@@ -228,3 +231,23 @@ def test_a_blocked_log_handler_does_not_stop_a_worker(cluster, handler):
     finally:
         unblocked.set()
     wait_until(lambda: len(freed) == 5)
+
+
+def test_a_worker_does_not_keep_the_pace_of_a_slow_log_handler(monkeypatch):
+    """The handler takes 50 ms for each record, and a job fails every millisecond."""
+    clock, waits = [log_thread.monotonic()], []
+
+    class Gate:
+        def acquire(self, timeout):
+            waits.append(min(timeout, 0.05))
+            clock[0] += waits[-1]
+
+        def release(self):
+            pass
+
+    monkeypatch.setattr(log_thread, "monotonic", lambda: clock[0])
+    logs = log_thread.LogGreenlet(Mock(new_gate=Gate), bool)
+    for _ in range(20):
+        logs.wait_for_handlers()
+        clock[0] += 0.001
+    assert 0.05 <= sum(waits) < 0.12
