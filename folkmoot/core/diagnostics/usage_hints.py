@@ -151,8 +151,9 @@ def answers_guesses(kind: type[T], forms: Mapping[str, str] | None = None) -> ty
     def missing(self: Any, name: str) -> object:
         if of_mixin := getattr(super(kind, self), "__getattr__", None):
             return of_mixin(name)
-        error, advice = _answer(type(self), name)
-        text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
+        actual: type = type(self)
+        error, advice = _answer(actual, name)
+        text = f"{actual.__name__!r} object has no attribute {name!r}{advice}"
         raise error(text, name=name, obj=self)
 
     if _OWN_FORMS.keys().isdisjoint(kind.__mro__):

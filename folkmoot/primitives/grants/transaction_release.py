@@ -46,7 +46,7 @@ class TransactionRelease(Call[Any]):
         except BaseException as error:
             if self.may_be_applied:
                 # A transaction closes its operations while it handles the error that ended it.
-                cause = error.__context__
+                cause = error.__context__ or error
                 is_error = isinstance(cause, Exception)
                 claim.transaction_error = text_of(cause, repr) if is_error else "a cancellation"
                 self._end_sharers()
