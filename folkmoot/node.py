@@ -20,7 +20,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
-from folkmoot.core.cancellation.shelter import SHELTER, Shelter, shelter_task
+from folkmoot.core.cancellation.shelter import SHELTER, ProtectedTasks, shelter_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.unapplied import log_if_unexpanded
@@ -87,9 +87,9 @@ class Node:
                 f"node {self.config.node_id} was already started: create a new Node to restart it"
             )
         self._server_scope = anyio.CancelScope()  # shielded once the server has started: see _run
-        # A `Shelter` keeps the server running while asyncio cancels all tasks. A node that is
+        # A `ProtectedTasks` keeps the server running while asyncio cancels all tasks. A node that is
         # embedded in a `Cluster` uses that cluster's, so that the client stops before the server.
-        self._own_shelter = None if SHELTER.get() else Shelter(self._server_scope.cancel)
+        self._own_shelter = None if SHELTER.get() else ProtectedTasks(self._server_scope.cancel)
         inherited = SHELTER.set(SHELTER.get() or self._own_shelter)
         try:
             await self._start()

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
-from folkmoot.core.cancellation.shelter import SHELTER, Shelter
+from folkmoot.core.cancellation.shelter import SHELTER, ProtectedTasks
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime.backend import IN_CALLBACK, running_backend
 
@@ -47,7 +47,7 @@ class BackgroundTask:
         self._started = anyio.Event()
         self._ended = anyio.Event()
         self._scope = anyio.CancelScope()
-        self._shelter = Shelter(stop or self._scope.cancel)
+        self._shelter = ProtectedTasks(stop or self._scope.cancel)
         self._task: object = None
         self._loop: object = None
 

@@ -33,7 +33,7 @@ from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.claim import Claim
-from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain
+from folkmoot.primitives.grants.drain import HAND_OVER, Drain, drain
 from folkmoot.primitives.grants.guard import HAND_OVER_FAILED, HANDED_OVER
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class HandOver:
         self._within_ms = _within_ms("hand_over", within)
         self._timeout_s = None if timeout is None else seconds(timeout)
         self._offering: list[Client] = []
-        self._pause: Pause
+        self._drain: Drain
 
     async def __aenter__(self) -> str:
         """Stop the code that holds grants, and reserve those grants for the next process.
@@ -71,7 +71,7 @@ class HandOver:
             await client.wait_ready(self._timeout_s)
         self._check_not_leaving()
         sessions = {client: client.session_id for client in self._clients}
-        self._pause = Pause(self._clients, HAND_OVER)
+        self._drain = Drain(self._clients, HAND_OVER)
         try:
             await self._stop_holders()
         except BaseException:
@@ -103,7 +103,7 @@ class HandOver:
             raise UsageError("close() or another hand_over() is in progress: wait for it to end")
 
     async def _stop_holders(self) -> None:
-        held = self._pause.held
+        held = self._drain.held
         if len({one.resource for one in held if one.kind.outlives_its_client}) > OFFERED_MAX:
             raise UsageError(f"at most {OFFERED_MAX} locks can be handed over: release some first")
         if late := await drain(lambda: held, HAND_OVER, self._timeout_s):
@@ -117,7 +117,7 @@ class HandOver:
 
         These are the grants that can pass to the next process, and those that belong to a lease.
         """
-        stopped = [one for one in self._pause.held if one.ending is not None]
+        stopped = [one for one in self._drain.held if one.ending is not None]
         return [one for one in stopped if one.kind.outlives_its_client or one.scope is not None]
 
     async def _offer(self, client: Client, session_id: int) -> str:
@@ -148,10 +148,10 @@ class HandOver:
             client.leaving = None
         for claim in self._stopped():
             claim.apply(Input.KEEP_FAILED, Ending(HAND_OVER_FAILED))
-        for claim in self._pause.withdrawn:
+        for claim in self._drain.withdrawn:
             text = f"{claim.title} was withdrawn for a hand-over that failed: request it again"
             claim.decided.set_exception(Unavailable(text))
-        self._pause.end()
+        self._drain.end()
 
     async def _give_up(self) -> None:
         """Close the sessions and so release their grants, because the offer was not saved."""
@@ -168,11 +168,11 @@ class HandOver:
                 await client.leave()
         for claim in self._stopped():
             claim.apply(Input.END_SESSION, Ending(HANDED_OVER))
-        for claim in self._pause.withdrawn:
+        for claim in self._drain.withdrawn:
             claim.decided.set_exception(ClosedError(f"this client has ended: {why}"))
         for client in self._clients:
             client.end(why)
-        self._pause.end()
+        self._drain.end()
 
 
 def _within_ms(method: str, within: Duration) -> int:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.server.hangs.calls import Call, Purpose
+from folkmoot.core.server.hangs.calls import MachineCall, Purpose
 from folkmoot.core.server.hangs.limit import CallLimit
 from folkmoot.shared.layout import Layout
 from folkmoot.system.cpu_timers import StallTimer
@@ -60,7 +60,7 @@ class BackgroundLimit(CallLimit):
         except OSError:
             return self._layout.exists()
 
-    def _observe(self, call: Call) -> None:
+    def _observe(self, call: MachineCall) -> None:
         super()._observe(call)
         if not self._limit_s or call.elapsed_s < self._limit_s + GRACE_S:
             return
@@ -71,7 +71,7 @@ class BackgroundLimit(CallLimit):
         elif not self.is_needed():
             self._exit(call, "no process is waiting for it")
 
-    def _exit(self, call: Call, reason: str) -> None:
+    def _exit(self, call: MachineCall, reason: str) -> None:
         text = call.describe(f"The server exits, because {reason}. {_REMEDY}")
         self._log(text, "ERROR")
         self._report_failure(text)

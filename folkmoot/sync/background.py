@@ -48,7 +48,7 @@ _DEFERRED = (
 )
 
 
-class Policy(NamedTuple):
+class ProcessPolicy(NamedTuple):
     """Says which processes run one kind of background work, such as campaigns or callbacks."""
 
     in_master: bool
@@ -65,10 +65,10 @@ class Policy(NamedTuple):
         return not is_barred and (self.in_reloader or not is_reloader_parent())
 
 
-CAMPAIGN = Policy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
-WORKER = Policy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
-CALLBACK = Policy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
-SCHEDULER = Policy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
+CAMPAIGN = ProcessPolicy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
+WORKER = ProcessPolicy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
+CALLBACK = ProcessPolicy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
+SCHEDULER = ProcessPolicy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
 
 REGISTRY: WeakKeyDictionary[Background[Any], Background[Any] | None] = WeakKeyDictionary()
 """All `Background` objects, as weak keys. The value is the object itself if a forked child may have
@@ -89,7 +89,7 @@ class Run(NamedTuple, Generic[L]):
 class Background(Generic[L]):
     """Base class of work that has one daemon thread, or greenlet, in each process that runs it."""
 
-    _policy: Policy
+    _policy: ProcessPolicy
     _thread_name: str
 
     def __init__(self, cluster: ClusterBase) -> None:

@@ -33,7 +33,7 @@ from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.messaging.worker_pool import Pool, finish_jobs, pools_of, unfinished_pools
-from folkmoot.sync.direct.lender import Lane
+from folkmoot.sync.direct.lender import LoanPolicy
 from folkmoot.sync.runtime import thread
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class Session:
         """The threads that are waiting in `close()`, and the grants whose blocks enclose those
         calls. The close must not wait for these.
         """
-        self.lane: Lane | None = None
+        self.loan_policy: LoanPolicy | None = None
         """Lends the session's socket to calling threads, so that they can bypass the event loop.
         None before the session starts, for a copy that shares a session, and on unsupported
         platforms.
@@ -116,8 +116,8 @@ class Session:
 
         If that keeps happening, calls go straight to the event loop for a while.
         """
-        if self.lane is not None:
-            self.lane.back_off()
+        if self.loan_policy is not None:
+            self.loan_policy.back_off()
 
     def stop_acquiring(self) -> None:
         """Refuse new acquisitions before a close.
@@ -155,8 +155,8 @@ class Session:
             _OPEN.discard(self)
             raise
         loop_thread = self.process.thread
-        if self.lane is None and loop_thread is not None and loop_thread.lender is not None:
-            self.lane = Lane(loop_thread.lender, self.cluster.client)
+        if self.loan_policy is None and loop_thread is not None and loop_thread.lender is not None:
+            self.loan_policy = LoanPolicy(loop_thread.lender, self.cluster.client)
         self._is_started = True
 
     async def close(self) -> None:

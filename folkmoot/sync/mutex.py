@@ -33,7 +33,7 @@ from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grants.classes import Grant, counterpart_of
 from folkmoot.sync.grants.obtaining import LockRequest, obtain
-from folkmoot.sync.mutex_hold import Gate, Hold
+from folkmoot.sync.mutex_hold import Hold, MutexState
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime.process import Process
 from folkmoot.sync.runtime.statement import unless_left, watched
@@ -68,7 +68,7 @@ class Mutex:
         self._cluster = cluster
         self._lock = lock
         self._is_reentrant = is_reentrant
-        self._gates: dict[Process, Gate] = {}
+        self._gates: dict[Process, MutexState] = {}
         self._unrestored: dict[object, Hold] = {}
         """A placeholder `Hold` (ownership record) for each thread whose `Condition.wait()` failed
         to reacquire the mutex. The thread's later `release()` consumes the placeholder.
@@ -210,9 +210,9 @@ class Mutex:
 
     # Internals
 
-    def _gate(self) -> Gate:
+    def _gate(self) -> MutexState:
         process = this_process()
-        return self._gates.get(process) or self._gates.setdefault(process, Gate())
+        return self._gates.get(process) or self._gates.setdefault(process, MutexState())
 
     def _own_hold(self) -> Hold | None:
         """Return the record of the mutex's current acquisition in this process, or None.

@@ -1,4 +1,4 @@
-"""The process-local part of a mutex: a lock between threads (`Gate`) and its ownership (`Hold`).
+"""The process-local part of a mutex: a lock between threads (`MutexState`) and its ownership (`Hold`).
 
 A signal handler can raise between any two lines here. Each state change is therefore either a
 single call into C, or safe to repeat.
@@ -28,7 +28,7 @@ _SLICE_S = 0.5
 class Hold:
     """One caller's ownership of a mutex, from its outermost acquisition to the matching release."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: MutexState) -> None:
         self._gate = gate
         self.owner: Caller | None = None
         self.is_block = False
@@ -103,7 +103,7 @@ class Hold:
             next(self._opener, None)
 
 
-class Gate:
+class MutexState:
     """The state of a mutex in one process."""
 
     def __init__(self) -> None:

@@ -111,9 +111,9 @@ class Proxy(Generic[A]):
         Returns None if this call must go through the event loop.
         """
         session, methods = self._session, self._direct_methods
-        if methods is None or session.lane is None or methods.are_patched():
+        if methods is None or session.loan_policy is None or methods.are_patched():
             return None
-        return borrow(session.lane, session.process)
+        return borrow(session.loan_policy, session.process)
 
     def _run_method(self, method: Callable[[A], Awaitable[R]], *, is_simple: bool = True) -> R:
         """Run a method of the async proxy, and return its result.

@@ -47,7 +47,7 @@ from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.state.access.quotas import Quotas
-from folkmoot.core.state.access.usage import Tally, WatchTallies, stored_bytes, watches_of
+from folkmoot.core.state.access.usage import CachedSum, WatchTallies, stored_bytes, watches_of
 from folkmoot.core.state.applying.context import _NO_RESOURCE, EntryContext
 from folkmoot.core.state.contract import signature
 from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
@@ -100,7 +100,7 @@ _RAFT = "tests/search/sim/checks/consensus.py"
 _WATCHES = "tests/unit/primitives/watching/test_watch.py"
 HELD_BY = {
     "Inbox": "tests/search/programs/blocking_readers.py",
-    "Offer": "tests/unit/sync/test_read_ahead.py",
+    "ReadAheadBatch": "tests/unit/sync/test_read_ahead.py",
     "Loan": "tests/search/programs/test_blocking.py",
     "Stop": "tests/unit/core/cancellation/test_block_scope.py",
     "Congestion": "tests/unit/core/session/test_congestion.py",
@@ -187,7 +187,7 @@ HELD_BY = {
     # Invariants of the primitives' client-side classes.
     "Claim": "tests/unit/primitives/grants/test_guarded_grant.py",
     "LeaseState": "tests/unit/primitives/grants/test_leases.py",
-    "Sent": "tests/contracts/outcomes/test_edges.py",
+    "OutcomeTracker": "tests/contracts/outcomes/test_edges.py",
     "Watch": _WATCHES,
     "_Race": "tests/unit/api/test_wait_any.py",
 }
@@ -488,8 +488,8 @@ def _(it: Quotas) -> None:
         assert all(amount == stored_bytes(one) for one, amount in tally._amounts.items())
 
 
-@holds(Tally)
-def _(it: Tally[Any]) -> None:
+@holds(CachedSum)
+def _(it: CachedSum[Any]) -> None:
     assert it._stale.isdisjoint(it._amounts)
     assert it._sum == sum(it._amounts.values())
 

@@ -86,7 +86,7 @@ class Parts:
         return len(self._numbers) // 2
 
 
-class Unbooked(chain[tuple[int, int]]):
+class DeferredSupersessions(chain[tuple[int, int]]):
     """Superseded items, as (index, ordinal), that are too many to enter in the ledger at once.
 
     Their source must never change again. The ordinal may be 0.
@@ -115,18 +115,18 @@ class Ledger:
     """The IDs of deleted resources that may have had items. All their items are dead."""
     restated: dict[int, bytes] = attrs.field(factory=dict)
     """By entry index, an encoded (name, arguments) to store instead of the original operation."""
-    unbooked: list[Unbooked] = attrs.field(factory=list)
+    deferred: list[DeferredSupersessions] = attrs.field(factory=list)
     """Superseded items not yet moved to the fields above. A freeze moves them before it ends."""
 
     def book_some(self, count: int) -> bool:
-        """Move up to `count` items out of `unbooked`. Return False if it was empty."""
-        if not self.unbooked:
+        """Move up to `count` items out of `deferred`. Return False if it was empty."""
+        if not self.deferred:
             return False
-        items = list(islice(self.unbooked[-1], count))
+        items = list(islice(self.deferred[-1], count))
         self.superseded.extend([index for index, ordinal in items if not ordinal])
         self.superseded_parts.extend([item for item in items if item[1]])
         if len(items) < count:
-            self.unbooked.pop()
+            self.deferred.pop()
         return True
 
     def extend(self, later: Ledger) -> None:
@@ -138,7 +138,7 @@ class Ledger:
         self.named.update(later.named)
         self.restated.update(later.restated)
         self.deleted += later.deleted
-        self.unbooked += later.unbooked
+        self.deferred += later.deferred
 
 
 Trim = Callable[[int, str, list[Any], Sequence[int]], tuple[str, list[Any]]]

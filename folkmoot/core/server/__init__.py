@@ -19,7 +19,8 @@ In reading order:
     memory        memory_upkeep, garbage_collector
     reporting     audit_trail, progress_report, self_report
 
-The simulator runs the same `build_replica`, `MemberLoop` and `Housekeeper`, with its own timing.
+The simulator runs the same `build_replica`, `MemberLoop` and `StorageJobRunner`, with its own
+timing.
 
 May import `transport` and any core package except `client` and `session`.
 """

@@ -24,7 +24,7 @@ compaction.
 """
 
 
-class Housekeeper(ABC):
+class StorageJobRunner(ABC):
     """Runs jobs and one compaction at a time. A subclass decides when to call `start` and `step`.
 
     A full disk or a damaged file only abandons the compaction, which is retried later. Other

@@ -1,4 +1,4 @@
-"""The thread that runs a server's `Housekeeper`.
+"""The thread that runs a server's `StorageJobRunner`.
 
 A compaction must not compete with the event loop. It holds the interpreter for about a millisecond
 at a time, and then sleeps long enough to stay within `compaction_duty` and
@@ -18,7 +18,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.runtime import native
-from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
+from folkmoot.core.server.housekeeper import StorageJobRunner, Task, Then
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.snapshots.compaction import Compaction
 from folkmoot.core.storage.writer_thread import StorageWriter
@@ -47,7 +47,7 @@ class Pace:
         return max(worked_s * (1.0 / self.duty - 1.0), fresh / self.bytes_per_s)
 
 
-class Housekeeping(Housekeeper):
+class Housekeeping(StorageJobRunner):
     """A housekeeper with its own thread.
 
     - Jobs run in order, during the pauses of a compaction.

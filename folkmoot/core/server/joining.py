@@ -59,7 +59,7 @@ PAUSE_S = 0.05
 """The delay between two join requests."""
 
 
-class Standing(enum.Enum):
+class MembershipStatus(enum.Enum):
     """The membership status of a server that a cluster once admitted."""
 
     MEMBER = enum.auto()
@@ -202,7 +202,10 @@ async def join(
     address, cluster_id = given[0], b""
     while True:
         try:
-            if before and await _standing_at(transport, address, before) is Standing.REMOVED:
+            if (
+                before
+                and await _standing_at(transport, address, before) is MembershipStatus.REMOVED
+            ):
                 raise removed(before)
             response = await ask_server(transport, address, question, cluster_id)
         except Elsewhere as error:  # check the ID: the address may reach another cluster from here
@@ -285,7 +288,7 @@ async def check_alone(
             continue  # the address may be outdated
 
 
-async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) -> Standing:
+async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) -> MembershipStatus:
     """Ask the join addresses, once each, whether this server is still a member.
 
     Node IDs are never reused, so a server that has left cannot return under the same ID. A report
@@ -294,28 +297,32 @@ async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) 
     for address in config.join.addresses.split(","):
         with suppress(Unavailable):
             standing = await _standing_at(transport, address.strip(), own)
-            if standing is not Standing.MEMBER:
+            if standing is not MembershipStatus.MEMBER:
                 return standing
-    return Standing.MEMBER
+    return MembershipStatus.MEMBER
 
 
-async def _standing_at(transport: Transport, address: str, own: Identity) -> Standing:
+async def _standing_at(transport: Transport, address: str, own: Identity) -> MembershipStatus:
     """Query one server about this server's membership. Raises Unavailable if a retry may help."""
     try:
         status = (await ask_server(transport, address, ("status",), own.cluster_id)).result
     except Unavailable:
         raise
     except (Elsewhere, FolkmootError):
-        return Standing.MEMBER
+        return MembershipStatus.MEMBER
     configuration, members = status["configuration"], {one["node_id"] for one in status["members"]}
     was_member = own.node_id <= configuration.get("last_id", 0)  # 0.3.0 does not report it
     if not members or not was_member or own.node_id in members:
-        return Standing.MEMBER
+        return MembershipStatus.MEMBER
     if not configuration["committed"]:
         raise Unavailable(f"the removal of member {own.node_id} is not committed yet")
     if level_of(configuration["levels"], PROGRAM) < ABANDONED_LEVEL:
-        return Standing.LEFT
-    return Standing.ABANDONED if own.node_id in configuration["abandoned"] else Standing.REMOVED
+        return MembershipStatus.LEFT
+    return (
+        MembershipStatus.ABANDONED
+        if own.node_id in configuration["abandoned"]
+        else MembershipStatus.REMOVED
+    )
 
 
 def removed(own: Identity) -> NotAMember:

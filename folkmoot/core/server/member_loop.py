@@ -9,7 +9,7 @@ from folkmoot.core.diagnostics.loggers import server as log
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.server.housekeeper import Housekeeper
+from folkmoot.core.server.housekeeper import StorageJobRunner
 from folkmoot.core.types import NodeId
 
 
@@ -20,7 +20,7 @@ class MemberLoop:
     """
 
     def __init__(
-        self, replica: Replica, housekeeper: Housekeeper, receive: Callable[[float], None]
+        self, replica: Replica, housekeeper: StorageJobRunner, receive: Callable[[float], None]
     ) -> None:
         """`receive(now)` passes the frames that other members have sent to the replica."""
         self.replica, self._housekeeper, self._receive = replica, housekeeper, receive

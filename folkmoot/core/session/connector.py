@@ -55,7 +55,7 @@ from folkmoot.core.protocol.client_frames import (
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
-from folkmoot.core.session.refusal import Refusal
+from folkmoot.core.session.refusal import RefusalBackoff
 from folkmoot.core.session.renewal import Renewal
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
@@ -116,7 +116,7 @@ class Connector:
         """The trial connections by number, oldest first."""
         self.standby = Standby(addresses)
         self.renewal = Renewal(token)
-        self.refusal = Refusal(self.renewal)
+        self.refusal = RefusalBackoff(self.renewal)
         self.number = 0
         self.is_waiting = False
         """Whether WELCOME has arrived, but the session cannot open until the client has checked

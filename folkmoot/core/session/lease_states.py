@@ -48,7 +48,7 @@ TRANSITIONS: dict[State, dict[Input, State]] = {
 """The next state. An input that a state does not list is ignored."""
 
 
-class Form(StrEnum):
+class ReleaseForm(StrEnum):
     """The command that gives up a grant which several calls of a lease can share."""
 
     PLAIN = auto()
@@ -70,9 +70,9 @@ class Release(StrEnum):
 
 
 RELEASE_FORMS = {
-    Release.REQUESTED: (Form.PLAIN, Form.CONDITIONAL),
-    Release.ACKNOWLEDGED: (Form.PLAIN, Form.PLAIN),
-    Release.IN_DOUBT: (Form.CONDITIONAL, Form.CONDITIONAL),
+    Release.REQUESTED: (ReleaseForm.PLAIN, ReleaseForm.CONDITIONAL),
+    Release.ACKNOWLEDGED: (ReleaseForm.PLAIN, ReleaseForm.PLAIN),
+    Release.IN_DOUBT: (ReleaseForm.CONDITIONAL, ReleaseForm.CONDITIONAL),
 }
 """The first form of a shared grant's release, and its form once its caller has returned and its
 session has ended. The lease's next user may have the same grant by then, and must keep it.

@@ -18,7 +18,7 @@ reports `applied == "no"` and undoes nothing. For all others:
 
 The end of a session removes whatever the session owns, so it settles the session's own acquires and
 releases. A plain write is one command, whose error already has the right `applied`. The other rows
-have a `Rule` below. `lease_states.py` explains the conditional commands.
+have a `OutcomeRule` below. `lease_states.py` explains the conditional commands.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from folkmoot.core.errors import Applied, FolkmootError
 from folkmoot.core.session.pipeline import Command
 
 
-class Rule(NamedTuple):
+class OutcomeRule(NamedTuple):
     """How one kind of command is reported while its outcome is unknown."""
 
     advice: str
@@ -41,28 +41,28 @@ class Rule(NamedTuple):
         return f"{subject} is not confirmed; {self.advice}"
 
 
-READ_ONLY = Rule("", applied="no")
-RATE_PERMIT = Rule("the permits may have been used")
-ARRIVAL = Rule("this party may have been counted, so check the state before you wait again")
-LEASE_ACQUIRE = Rule(
+READ_ONLY = OutcomeRule("", applied="no")
+RATE_PERMIT = OutcomeRule("the permits may have been used")
+ARRIVAL = OutcomeRule("this party may have been counted, so check the state before you wait again")
+LEASE_ACQUIRE = OutcomeRule(
     "the lease may hold the grant or a place in its queue: repeat the call (with the same "
     "request_key, if it has one), or revoke the lease"
 )
-LEASE_JOIN = Rule("the entry may have been added: repeat the call, or call leave()")
-LEASE_UPDATE = Rule("an earlier attempt may have been applied: repeat the call")
-LEASE_RELEASE = Rule("the client repeats it until a server answers or the client closes")
-LEASE_SHARED_RELEASE = Rule(
+LEASE_JOIN = OutcomeRule("the entry may have been added: repeat the call, or call leave()")
+LEASE_UPDATE = OutcomeRule("an earlier attempt may have been applied: repeat the call")
+LEASE_RELEASE = OutcomeRule("the client repeats it until a server answers or the client closes")
+LEASE_SHARED_RELEASE = OutcomeRule(
     "the lease may keep the grant until it ends: acquire and release it again with the same lease "
     "(and request_key, if it has one), or revoke the lease"
 )
-LEASE_LEAVE = Rule(
+LEASE_LEAVE = OutcomeRule(
     "the lease may keep the entry until it ends: call leave() again, or revoke the lease"
 )
-JOB_OUTCOME = Rule("the job may count as a failed attempt, and be delivered again")
-OCCURRENCE = Rule("it may not run in any process")
+JOB_OUTCOME = OutcomeRule("the job may count as a failed attempt, and be delivered again")
+OCCURRENCE = OutcomeRule("it may not run in any process")
 
 
-class Sent:
+class OutcomeTracker:
     """Whether one public call may have taken effect, over all of its attempts and sessions.
 
     As a context manager, it applies `report` to the error that leaves the call.
@@ -73,7 +73,7 @@ class Sent:
 
     __slots__ = ("_earlier", "_latest", "rule")
 
-    def __init__(self, rule: Rule) -> None:
+    def __init__(self, rule: OutcomeRule) -> None:
         self.rule = rule
         self._earlier = False
         self._latest: Command | None = None

@@ -19,7 +19,7 @@ POLL_S = 0.25
 """How often a paused client looks for a new credential, and fails calls that were denied."""
 
 
-class Refusal:
+class RefusalBackoff:
     """The pause that follows a definite refusal."""
 
     def __init__(self, renewal: Renewal) -> None:

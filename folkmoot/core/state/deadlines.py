@@ -25,7 +25,7 @@ from collections.abc import MutableMapping
 from heapq import heappop, heappush
 from typing import Any
 
-from folkmoot.core.util.disposal import Pieces
+from folkmoot.core.util.disposal import DeferredFree
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 
 TIME_MAX = (1 << 63) - 1
@@ -346,7 +346,7 @@ class _Overflow(Deadlines):
     def __init__(self, resource_id: int) -> None:
         super().__init__()
         self._times[resource_id] = {}
-        self._buckets = Pieces(self._buckets)
+        self._buckets = DeferredFree(self._buckets)
         self._is_current = False
 
     def put(self, resource_id: int, key: str, time: int) -> bool:

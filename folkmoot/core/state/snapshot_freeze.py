@@ -220,7 +220,7 @@ class Freeze:
             bytes_max -= _RECORD_BYTES + len(record)
         while bytes_max > 0 and self.ledger.book_some(STEP_ITEMS):
             bytes_max -= _RECORD_BYTES * STEP_ITEMS
-        return not (self._pending or self._copies or self.ledger.unbooked)
+        return not (self._pending or self._copies or self.ledger.deferred)
 
     def subjects(self) -> dict[RecordKey, Session | Resource | None]:
         """Return all objects in this freeze, whether already serialized or pending."""
@@ -250,7 +250,7 @@ class Freeze:
         """Finish the freeze and return its data. Raises MachineFault if a machine `failed`."""
         for one in self.failed:
             raise MachineFault(str(one)) from one.cause
-        pending = len(self._pending) + len(self._copies) + len(self.ledger.unbooked)
+        pending = len(self._pending) + len(self._copies) + len(self.ledger.deferred)
         assert not pending, f"{pending} records of {self.index} are pending"
         assert self._changes.freezing is self, f"the freeze at {self.index} has ended"
         self._changes.freezing = None

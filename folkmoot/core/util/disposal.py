@@ -23,7 +23,7 @@ _servers: list[None] = []
 """One element for each server in this process. They may run in different threads."""
 
 
-class Pieces(list[T]):
+class DeferredFree(list[T]):
     """A list of containers, which are freed one at a time after it has become unreachable."""
 
     __slots__ = ()

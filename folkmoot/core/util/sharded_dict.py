@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, MutableMapping
 from itertools import chain
 from typing import Any, TypeVar
 
-from folkmoot.core.util.disposal import Pieces
+from folkmoot.core.util.disposal import DeferredFree
 
 K = TypeVar("K", str, int)
 V = TypeVar("V")
@@ -38,7 +38,7 @@ class ShardedDict(MutableMapping[K, V]):
 
     def __init__(self, first: dict[K, V]) -> None:
         self._first: dict[K, V] = first
-        self._shards: list[dict[K, V]] = Pieces([*({} for _ in range(SHARDS)), first])
+        self._shards: list[dict[K, V]] = DeferredFree([*({} for _ in range(SHARDS)), first])
         self._count = len(first)
 
     def __len__(self) -> int:

@@ -21,7 +21,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-from folkmoot.core.util.disposal import Pieces
+from folkmoot.core.util.disposal import DeferredFree
 
 K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int])
 
@@ -181,4 +181,4 @@ class SortedKeys(Generic[K]):
         self._buckets[at : at + 1] = parts
         self._lasts[at : at + 1] = [part[-1] for part in parts]
         if type(self._buckets) is list and len(self._buckets) > _FREED_TOGETHER_MAX:
-            self._buckets = Pieces(self._buckets)
+            self._buckets = DeferredFree(self._buckets)

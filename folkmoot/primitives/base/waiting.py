@@ -25,7 +25,7 @@ from folkmoot.core.protocol.choice import next_request
 from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session import outcomes
-from folkmoot.core.session.outcomes import Sent
+from folkmoot.core.session.outcomes import OutcomeTracker
 from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
@@ -84,7 +84,7 @@ class _Wait(Request):
         self._result = Waiter[Answer]()
 
     async def run(
-        self, operation: Any, args: Sequence[object], left: Deadline, sent: Sent
+        self, operation: Any, args: Sequence[object], left: Deadline, sent: OutcomeTracker
     ) -> Answer | None:
         """Send `operation(request, *args)` and return its answer, or None at the deadline."""
         self._client.check_alone(f"waiting for {self._title}")
@@ -184,7 +184,7 @@ class Waiting(Proxy):
         """
         left = Deadline(timeout)
         retry = Retry(self._client, left, is_established=False)
-        sent = Sent(outcomes.ARRIVAL if again is None else outcomes.READ_ONLY)
+        sent = OutcomeTracker(outcomes.ARRIVAL if again is None else outcomes.READ_ONLY)
         while True:
             request = _Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
             try:

@@ -19,7 +19,7 @@ from folkmoot.core.errors import (
     NotHeld,
 )
 from folkmoot.core.session import outcomes
-from folkmoot.core.session.outcomes import Sent
+from folkmoot.core.session.outcomes import OutcomeTracker
 from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease_state import LeaseState
@@ -87,7 +87,7 @@ class LeasedEntry(Generic[V]):
         """Whether this object has written the entry, and the lease cannot have expired."""
         return self._version > 0 and self.lease.remaining() > 0
 
-    async def join(self, data: Encoded, left: Deadline, sent: Sent) -> None:
+    async def join(self, data: Encoded, left: Deadline, sent: OutcomeTracker) -> None:
         """Create the entry, or replace its value if the lease already owns it."""
         resource, scope = self._resource, self.lease.scope()
         resource.client.check_alone(f"joining {resource.type_name} {resource.name!r}")

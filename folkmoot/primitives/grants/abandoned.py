@@ -26,7 +26,7 @@ def abandon(claim: Claim) -> None:
         if isinstance(guard, BlockGuard):
             guard.forget_task()
     if claim.has_block and claim.is_granted:
-        Collector(claim).schedule()
+        GcTrigger(claim).schedule()
         warn_of_abandoned(claim)
 
 
@@ -48,7 +48,7 @@ def warn_of_abandoned(claim: Claim) -> None:
     )
 
 
-class Collector:
+class GcTrigger:
     """Forces garbage collections, at growing intervals, for as long as a claim is granted.
 
     The owner of the block must first drop all references to the ended task, because the task's
@@ -74,8 +74,8 @@ class Collector:
         """Collect if that is allowed, and schedule the next attempt."""
         if gc.isenabled() and gc.get_threshold()[0]:  # a threshold of 0 also disables the collector
             now = real_time.monotonic()
-            if now >= Collector.allowed_at:
-                Collector.allowed_at = now + COLLECT_INTERVAL_S
+            if now >= GcTrigger.allowed_at:
+                GcTrigger.allowed_at = now + COLLECT_INTERVAL_S
                 self._delay_s = max(2 * self._delay_s, COLLECT_INTERVAL_S)
                 gc.collect()
         self.schedule()

@@ -16,7 +16,7 @@ from typing import Any
 from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import OutcomeUnknown, SessionEnded
 from folkmoot.core.protocol.lease_scope import LeaseScope
-from folkmoot.core.session.outcomes import Rule, Sent
+from folkmoot.core.session.outcomes import OutcomeRule, OutcomeTracker
 from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.core.types import Duration
 
@@ -36,11 +36,11 @@ class LeaseUndo(Undo):
         resource: ResourceHandle,
         command: LeaseCommand,
         late: LeaseCommand | None,
-        rule: Rule,
+        rule: OutcomeRule,
         subject: str,
     ) -> None:
         super().__init__(resource, *command)
-        self.earlier = Sent(rule)
+        self.earlier = OutcomeTracker(rule)
         """The attempts in sessions that have ended."""
         self.on_answer: Callable[[LeaseUndo], None] | None = None
         """Called with the cluster's answer. It may complete `waiter`, to hide an error."""

@@ -50,7 +50,7 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX
-from folkmoot.core.protocol.snapshot_data import Unbooked
+from folkmoot.core.protocol.snapshot_data import DeferredSupersessions
 from folkmoot.core.state.contract.signature import (
     INDEX_MAX,
     Between,
@@ -949,7 +949,7 @@ class MapMachine(HistoryMachine):
         else:
             of_values = ((index, ordinals.get(key, 0)) for key, index in unordered_items(versions))
             of_expiries = (expiry[1:] for _, expiry in unordered_items(expiries))
-            context.supersede_all((), Unbooked(of_values, of_expiries))
+            context.supersede_all((), DeferredSupersessions(of_values, of_expiries))
         if expiries:
             context.clear_deadlines()
 

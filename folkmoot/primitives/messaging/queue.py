@@ -62,7 +62,7 @@ from folkmoot.primitives.messaging.task import Task as Task
 from folkmoot.primitives.messaging.task import delay_seconds
 from folkmoot.primitives.messaging.task import failure as failure
 from folkmoot.primitives.messaging.worker import Worker
-from folkmoot.primitives.messaging.worker_pool import Limits
+from folkmoot.primitives.messaging.worker_pool import WorkerOptions
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 
 if TYPE_CHECKING:
@@ -309,7 +309,7 @@ class Queue(QueueOperator[V], Generic[V]):
         Returns:
             The worker. Enter it as a context manager, or call its `start()`.
         """
-        return Worker(self, function, Limits.of(concurrency, ttl, grace), QueueSlot)
+        return Worker(self, function, WorkerOptions.of(concurrency, ttl, grace), QueueSlot)
 
     async def obtain(
         self,

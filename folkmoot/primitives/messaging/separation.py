@@ -3,17 +3,17 @@
 A crash uses an attempt of every job in the process, and the next worker receives the same jobs. A
 job that keeps being lost is therefore a suspect, and gets a turn in which no other job runs.
 
-Each job loop has a `Seat` in its process's `_Group`. When a seat receives a suspect:
+Each job loop has a `JobIsolation` in its process's `_Group`. When a loop receives a suspect:
 
-    1. it asks for a turn, and the other seats withdraw their waits and put back unstarted jobs
+    1. it asks for a turn, and the other loops withdraw their waits and put back unstarted jobs
     2. if any job is running, it also puts the suspect back, because that job may be the culprit
-    3. once no other seat has a job, it takes the suspect again if necessary, and runs it
+    3. once no other loop has a job, it takes the suspect again if necessary, and runs it
 
 Putting a job back uses no attempt. The cluster only reports the losses, and the log gets no new
 kind of entry.
 """
 
-# ruff: noqa: SLF001 - seats work with each other, and are a part of `Queue`
+# ruff: noqa: SLF001 - these objects cooperate, and are a part of `Queue`
 
 from __future__ import annotations
 
@@ -54,23 +54,23 @@ _QUERY_TIMEOUT_S = 10.0
 
 
 class _Group:
-    """The shared state of one process's job loops, each of which is represented by a `Seat`.
+    """The shared state of one process's job loops, each of which is represented by a `JobIsolation`.
 
     Dictionaries whose values are None serve as ordered sets.
     """
 
     def __init__(self) -> None:
-        self.taking: dict[Seat, None] = {}
+        self.taking: dict[JobIsolation, None] = {}
         """The loops that run no job, but may have a delivery or an acknowledgement in flight."""
-        self.checking: dict[Seat, anyio.Event] = {}
+        self.checking: dict[JobIsolation, anyio.Event] = {}
         """The loops that are querying whether their new job may have crashed earlier workers."""
-        self.running: dict[Seat, None] = {}
-        self.turns: dict[Seat, None] = {}
+        self.running: dict[JobIsolation, None] = {}
+        self.turns: dict[JobIsolation, None] = {}
         """The job loops that need to run a job alone, in order. Only the first may do so now."""
-        self.asleep: dict[Seat, Waiter[None]] = {}
+        self.asleep: dict[JobIsolation, Waiter[None]] = {}
 
     @property
-    def first(self) -> Seat | None:
+    def first(self) -> JobIsolation | None:
         return next(iter(self.turns), None)
 
     @property
@@ -89,12 +89,12 @@ class _Group:
 
         A job that has run for longer than its loop's `patience_s` is not waited for.
         """
-        return not all(seat._is_overdue for seat in self.running)
+        return not all(one._is_overdue for one in self.running)
 
     def wake(self) -> None:
         """Wake the first job loop that needs to run a job alone, or all loops if there is none."""
-        for seat in [first] if (first := self.first) else list(self.asleep):
-            if (waiter := self.asleep.pop(seat, None)) is not None:
+        for one in [first] if (first := self.first) else list(self.asleep):
+            if (waiter := self.asleep.pop(one, None)) is not None:
                 waiter.set_result(None)
 
 
@@ -108,17 +108,17 @@ at_fork(after_in_child=_GROUPS.clear)
 
 
 class _Loop(Protocol):
-    """The part of `JobLoop` that `Seat` uses."""
+    """The part of `JobLoop` that `JobIsolation` uses."""
 
     async def obtain(self, timeout_s: float | None) -> Task[Any]: ...
 
     async def confirm(self) -> None: ...
 
 
-class Seat:
+class JobIsolation:
     """Decides when one job loop may take and start a job.
 
-    The seats of a process cooperate, so that a job that may be crashing its workers runs alone.
+    The loops of a process cooperate, so that a job that may be crashing its workers runs alone.
     """
 
     def __init__(self, resource: ResourceHandle, loop: _Loop) -> None:
@@ -251,9 +251,9 @@ class Seat:
     def _ask_for_turn(self, task: Task[Any]) -> None:
         self._group.turns[self], self._suspect = None, task.id
         if self._group.first is self:
-            for seat in self._group.taking:
-                if seat._receiving is not None:
-                    seat._receiving.cancel()
+            for one in self._group.taking:
+                if isolation._receiving is not None:
+                    isolation._receiving.cancel()
 
     def _end_turn(self) -> None:
         if self._group.turns:

@@ -64,7 +64,7 @@ from folkmoot.primitives.base.settings import (
     requires_upgrade,
     write_settings,
 )
-from folkmoot.primitives.grants.abandoned import Collector, warn_of_abandoned
+from folkmoot.primitives.grants.abandoned import GcTrigger, warn_of_abandoned
 from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
@@ -576,7 +576,7 @@ class Consumer(Generic[V]):
     def _on_task_ended(self, task: object) -> None:
         self._resource.client.guarding.discard(task, self)
         self._task = None
-        Collector(self._held()).schedule()
+        GcTrigger(self._held()).schedule()
 
     def _is_same_cursor(self, other: object) -> bool:
         if not isinstance(other, Consumer) or other._is_closed:  # noqa: SLF001

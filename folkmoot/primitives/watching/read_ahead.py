@@ -1,6 +1,6 @@
 """Lets a thread take a reader's buffered items without a call into the event loop for each.
 
-The reader decodes its next few events into an `Offer`, but keeps them in its buffer. It removes an
+The reader decodes its next few events into an `ReadAheadBatch`, but keeps them in its buffer. It removes an
 event only once the thread has taken its item, and withdraws the others if it discards the buffer.
 Reading ahead thus changes neither the items nor when a reader overflows, resynchronizes or ends.
 `Inbox` in `sync/proxy.py` is the thread's side.
@@ -43,7 +43,7 @@ class ReadsAhead(Generic[T]):
         raise NotImplementedError
 
 
-class Offer(Generic[T]):
+class ReadAheadBatch(Generic[T]):
     """Decoded copies of a reader's next events.
 
     - Threads only advance `untaken`. That is atomic, so each entry is either taken or withdrawn.

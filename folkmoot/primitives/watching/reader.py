@@ -24,7 +24,7 @@ from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.fetch import Fetch
 from folkmoot.primitives.watching.following import successor, wait_until_recreated
 from folkmoot.primitives.watching.pacing import STEP_BYTES
-from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, OFFERED_MAX, Entry, Offer
+from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, OFFERED_MAX, Entry, ReadAheadBatch
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
 from folkmoot.system.context_managers import acyclic_contextmanager
 
@@ -117,7 +117,7 @@ class Reader(Generic[E, T]):
         self._request: SubscribeRequest | None = None
         self._fetch: Fetch[T | None] | None = None
         self._waiter: Waiter[None] | None = None
-        self._open_offer: Offer[T] | None = None
+        self._open_offer: ReadAheadBatch[T] | None = None
         """The items that a thread may take. Their events stay buffered until it has."""
         self._is_reading = False
         self._asking = Asking()
@@ -313,7 +313,7 @@ class Reader(Generic[E, T]):
             entries.append(decode(event))
         if not entries:
             return NO_ENTRIES
-        self._open_offer = Offer(entries)
+        self._open_offer = ReadAheadBatch(entries)
         return self._open_offer.untaken
 
     def _withdraw_offer(self) -> None:

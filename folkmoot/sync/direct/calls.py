@@ -34,7 +34,7 @@ from folkmoot.core.session.loan import DIRECT_CALL, LentCommand, LentRead, Needs
 from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.types import Consistency, Duration, integer, level, seconds
 from folkmoot.sync.direct.exchange import Exchange
-from folkmoot.sync.direct.lender import Lane
+from folkmoot.sync.direct.lender import LoanPolicy
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.process import Process, this_process
 
@@ -49,19 +49,21 @@ itself waits up to `REPLY_WAIT_MS` for a reply regardless of the timeout.
 """
 
 
-def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> Loan | None:
+def borrow(
+    loan_policy: LoanPolicy | None, process: Process, *, is_cleanup: bool = False
+) -> Loan | None:
     """Return the `Loan` that lets this thread use the session's socket while the loop sleeps.
 
     Returns None if this call must go through the event loop.
     """
-    if lane is None:
+    if loan_policy is None:
         return None
-    # Read `lane.loan`, the permission to use the socket, before the checks below. The event loop
+    # Read `loan_policy.loan`, the permission to use the socket, before the checks below. The event loop
     # revokes that permission whenever it wakes. So if the loop changes any checked state
     # afterwards, the attempt to send fails safely.
-    loan = lane.loan
+    loan = loan_policy.loan
     if loan is None:
-        lane.want()
+        loan_policy.want()
         return None
     loop, client = process.thread, loan.client
     if (

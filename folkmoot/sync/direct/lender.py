@@ -40,7 +40,7 @@ loop, lending it to them has paid off. A call that then needs the loop causes no
 """
 
 
-class Lane:
+class LoanPolicy:
     """Decides when to lend one client's socket to calling threads, and backs off if that is wasted.
 
     Any thread may change the counters without a lock, because they affect only performance.
@@ -65,8 +65,8 @@ class Lane:
             self._pause_left -= 1
         elif self not in self._lender.wanted:
             # This call still wakes the loop, which must not use up the other sessions' loans.
-            for lane in (self, *self._lender.wanted):
-                lane._loans_left = UNUSED_LOANS_MAX
+            for loan_policy in (self, *self._lender.wanted):
+                loan_policy._loans_left = UNUSED_LOANS_MAX
             self._lender.wanted.add(self)
 
     def back_off(self) -> None:
@@ -159,7 +159,7 @@ class Lender:
     """
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
-        self.wanted: set[Lane] = set()
+        self.wanted: set[LoanPolicy] = set()
         self._selector: Any = selector
         self._select = selector.select
         self._handles: tuple[select.epoll, int] | None = None
@@ -192,9 +192,9 @@ class Lender:
     def _select_while_lent(self, timeout: float | None = None) -> Any:
         if not self.wanted or timeout == 0:
             return self._select(timeout)
-        lent = [lane for lane in tuple(self.wanted) if lane.lend()]
+        lent = [loan_policy for loan_policy in tuple(self.wanted) if loan_policy.lend()]
         try:
             return self._select(timeout)
         finally:
-            for lane in lent:
-                lane.take_back()
+            for loan_policy in lent:
+                loan_policy.take_back()

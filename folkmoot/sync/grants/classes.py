@@ -241,7 +241,7 @@ class Grant:
             return False
         session, claim = self._cluster._session, self._holder.claim  # noqa: SLF001
         loan, self._loan = self._loan, None
-        if borrow(session.lane, session.process, is_cleanup=True) is not loan:
+        if borrow(session.loan_policy, session.process, is_cleanup=True) is not loan:
             return False
         release = DirectRelease(loan, claim)
         if not release.run() and release.is_published:

@@ -11,7 +11,7 @@ from folkmoot.core.protocol.snapshot_data import RecordKey, RecordKind
 from folkmoot.core.protocol.snapshot_files import ArchiveFile
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica.maintenance.storage import StorageMaintenance
-from folkmoot.core.server.housekeeper import Housekeeper
+from folkmoot.core.server.housekeeper import StorageJobRunner
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.compaction_states import Input
@@ -210,7 +210,7 @@ def gone_over_before_it_is_durable(self: SnapshotInstall, applicable: int) -> An
     return state
 
 
-_abandon, _turn = Housekeeper.abandon, MemberLoop.turn
+_abandon, _turn = StorageJobRunner.abandon, MemberLoop.turn
 
 
 @plants(MemberLoop, "turn")
@@ -221,15 +221,15 @@ def job_results_lost_beside_a_sync(self: MemberLoop, now: float) -> None:
     _turn(self, now)
 
 
-@plants(Housekeeper, "abandon", changes="small-disks")
-def abandoned_changes_dropped(self: Housekeeper, cause: Any = None) -> None:
+@plants(StorageJobRunner, "abandon", changes="small-disks")
+def abandoned_changes_dropped(self: StorageJobRunner, cause: Any = None) -> None:
     """The next snapshot lacks the changes that were frozen for an abandoned compaction."""
     _abandon(self, cause)
     self.frozen = []
 
 
-@plants(Housekeeper, "stop_compaction")
-def compaction_goes_on_over_an_install(self: Housekeeper, then: Any) -> None:
+@plants(StorageJobRunner, "stop_compaction")
+def compaction_goes_on_over_an_install(self: StorageJobRunner, then: Any) -> None:
     """The own compaction is finished on top of another server's snapshot."""
     then(None)
 

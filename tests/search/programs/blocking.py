@@ -354,17 +354,17 @@ class Program:
     # the run
 
     def work(self, *, is_main: bool) -> None:
-        lanes = [one.lane for one in (self.cluster._session, self.mutex._lock._session)]
+        lanes = [one.loan_policy for one in (self.cluster._session, self.mutex._lock._session)]
         for _ in range(self.plan.length if is_main else self.plan.length // 4):
             name, fault = self.random.choice(self.plan.steps), ""
             if is_main and self.random.random() < self.plan.fault_part:
                 fault = self.random.choice(self.plan.faults)
             if name == "acquire" and fault in INTERRUPTS:
                 fault = "wake"  # no program can guard the line between `acquire()` and `try`
-            for lane in filter(None, lanes):
-                self.counts["loans"] += lane.loan is not None
+            for loan_policy in filter(None, lanes):
+                self.counts["loans"] += loan_policy.loan is not None
                 if fault:  # faults would otherwise keep the program off the direct path
-                    lane._pause = lane._pause_left = 0
+                    loan_policy._pause = loan_policy._pause_left = 0
             self.take_step(name, fault, self.random.randrange(self.random.choice((30, 100, 400))))
             if fault or not is_main:
                 time.sleep(self.random.random() * 0.001)

@@ -55,7 +55,7 @@ def _keep_offering(reader) -> None:
 
 
 KEPT_OFFER = "primitives.watching.reader.Reader._withdraw_offer", _keep_offering
-UNCOUNTED = "primitives.watching.read_ahead.Offer.count_taken", lambda _: 0
+UNCOUNTED = "primitives.watching.read_ahead.ReadAheadBatch.count_taken", lambda _: 0
 UNCHECKED = "sync.proxy._can_skip_loop", lambda _: True
 LOOP_REVISION = "sync.reader.Messages.revision", property(lambda self: self._async.revision)
 
@@ -82,9 +82,9 @@ def lend(program: Program, step: str) -> None:
     session = (program.mutex._lock if step == "with_mutex" else program.lock)._session
     while True:
         program.take_step(step)
-        session.lane._pause = session.lane._pause_left = 0
+        session.loan_policy._pause = session.loan_policy._pause_left = 0
         for _ in range(20):
-            if session.lane.loan is not None:
+            if session.loan_policy.loan is not None:
                 return
             time.sleep(0.0002)
 

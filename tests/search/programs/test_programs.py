@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
-from folkmoot.core.session.outcomes import Sent
+from folkmoot.core.session.outcomes import OutcomeTracker
 from folkmoot.core.session.resources import Targets
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
 from folkmoot.primitives.grants.claim import Claim
@@ -86,7 +86,7 @@ async def _time_out(*_: object, **options: object) -> None:
         (RateLimiter, "acquire", _answer, "rate_limiter", "cancel", "passed at once"),
         (PermitRequest, "leave", _nothing, "rate_limiter", "cancel", "permits were used"),
         (TransactionRelease, "may_be_applied", False, "long_lease", "lose replies", "as held"),
-        (Sent, "report", _nothing, "long_lease", "lose replies", '"no"'),
+        (OutcomeTracker, "report", _nothing, "long_lease", "lose replies", '"no"'),
         (LeaseClaim, "_withdraw_request", _nothing, "long_lease", "cancel", "is left with"),
         (Barrier, "wait", _time_out, "barrier", "cancel", "a timeout is -"),
     ],

@@ -1,4 +1,4 @@
-"""Runs the server's `Housekeeper` on scheduler events instead of a thread.
+"""Runs the server's `StorageJobRunner` on scheduler events instead of a thread.
 
 Each job or compaction step is one event, so log writes, crashes and pauses can come between them.
 Work that needs the writer's lock waits until the current group of writes is synced.
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
+from folkmoot.core.server.housekeeper import StorageJobRunner, Task, Then
 from folkmoot.core.snapshot.jobs import BeginReceiving, Job, ReadArchive, Receive, Sweep, Trim
 from folkmoot.core.storage.disk.memory import PowerCut
 from folkmoot.core.storage.snapshots.compaction import Compaction
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tests.search.sim.disk import SimDisk
 
 
-class SimHousekeeping(Housekeeper):
+class SimHousekeeping(StorageJobRunner):
     """Runs a server's compactions and background disk jobs, until it next crashes or stops."""
 
     def __init__(self, disk: SimDisk, rng: random.Random) -> None:

@@ -11,7 +11,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, hash_secret
 from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT, WILL_CONFIRM_REQUESTS
 from folkmoot.core.protocol.lease_scope import LEASE_LEVEL, LEASE_TTL_MIN_MS, LeaseScope
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
-from folkmoot.core.state.applying.rehearsal import Rehearsal
+from folkmoot.core.state.applying.rehearsal import LevelDryRun
 from folkmoot.core.state.leases.table import BOOT_TICK, Lease
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.sessions.table import Session, encode_open, encode_process_exit
@@ -125,7 +125,7 @@ class FeatureHistory(History):
 
     def would_commit(self, session: Session, commands: list[Command]) -> bool:
         try:
-            Rehearsal(self.mux, session, self.mux.levels).check(commands, is_transaction=True)
+            LevelDryRun(self.mux, session, self.mux.levels).check(commands, is_transaction=True)
         except CommandError:
             return False
         return True

@@ -28,7 +28,7 @@ from folkmoot.core.raft import Configuration, Raft, Role, Write
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
+from folkmoot.core.server.housekeeper import StorageJobRunner, Task, Then
 from folkmoot.core.server.joining import identity_of
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.server.startup import Environment, build_replica
@@ -69,7 +69,7 @@ class Wired:
     body: bytes = attrs.field(repr=False)
 
 
-class Desk(Housekeeper):
+class Desk(StorageJobRunner):
     """A replica's storage interface, which queues writes and jobs until the test runs them."""
 
     def __init__(self, store: LogStore) -> None:

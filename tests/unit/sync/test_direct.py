@@ -52,12 +52,12 @@ def cluster(rival: Rival, monkeypatch: pytest.MonkeyPatch) -> Iterator[folkmoot.
 
 def lent(cluster: folkmoot.sync.Cluster) -> Any:
     """Return the loan, once the event loop has offered one."""
-    lane, ends_at = cluster.session().lane, time.monotonic() + WITHIN_S
-    assert lane is not None
-    while (loan := lane.loan) is None:
+    loan_policy, ends_at = cluster.session().loan_policy, time.monotonic() + WITHIN_S
+    assert loan_policy is not None
+    while (loan := loan_policy.loan) is None:
         assert time.monotonic() < ends_at, "the session was never lent"
-        lane._pause = lane._pause_left = 0
-        lane.want()
+        loan_policy._pause = loan_policy._pause_left = 0
+        loan_policy.want()
         thread.wake_loop()
         time.sleep(0.002)
     return loan
@@ -78,7 +78,7 @@ def within_one_loan(cluster: folkmoot.sync.Cluster, function: Callable[[int], An
     for attempt in range(ATTEMPTS):
         loan = lent(cluster)
         result = function(attempt)
-        if cluster.session().lane.loan is loan:
+        if cluster.session().loan_policy.loan is loan:
             return result
     raise AssertionError("the event loop woke in every attempt")
 
@@ -226,10 +226,15 @@ def test_a_static_interpreter_uses_the_event_loop(rival: Rival) -> None:
 def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Cluster) -> None:
     """Python 3.11 collects when a container is allocated. A finalizer would then hold the lock."""
     values, lock = cluster.map("collected"), cluster.lock("collected lock")
-    lane, is_held, kept, threshold = cluster.session().lane, [], [], gc.get_threshold()
+    loan_policy, is_held, kept, threshold = (
+        cluster.session().loan_policy,
+        [],
+        [],
+        gc.get_threshold(),
+    )
 
     def on_collection(phase: str, _: object) -> None:
-        if phase == "stop" and (loan := lane.loan) is not None and not thread.is_in_loop():
+        if phase == "stop" and (loan := loan_policy.loan) is not None and not thread.is_in_loop():
             is_held.append(loan._lock._is_owned())
             # Empty the free lists, and let the next container start another collection.
             kept[:] = [[(n,) * size, [], {}] for size in range(1, 6) for n in range(20)]
@@ -253,8 +258,10 @@ def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Clust
 
 def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -> None:
     """A large value cannot use a loan, so offering one for each call only costs time."""
-    loans, take_back = [], lender.Lane.take_back
-    monkeypatch.setattr(lender.Lane, "take_back", lambda lane: loans.append(take_back(lane)))
+    loans, take_back = [], lender.LoanPolicy.take_back
+    monkeypatch.setattr(
+        lender.LoanPolicy, "take_back", lambda loan_policy: loans.append(take_back(loan_policy))
+    )
     values = cluster.map("large")
     for _ in range(300):
         values.set("key", bytes(OPERATION_BYTES_MAX))
@@ -262,8 +269,10 @@ def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -
 
 
 def test_rare_direct_calls_do_not_keep_a_busy_session_lent(cluster, monkeypatch) -> None:
-    loans, take_back = [], lender.Lane.take_back
-    monkeypatch.setattr(lender.Lane, "take_back", lambda lane: loans.append(take_back(lane)))
+    loans, take_back = [], lender.LoanPolicy.take_back
+    monkeypatch.setattr(
+        lender.LoanPolicy, "take_back", lambda loan_policy: loans.append(take_back(loan_policy))
+    )
     values = cluster.map("listed")
     for _ in range(50):
         values.get("key")
@@ -276,7 +285,7 @@ def test_rare_direct_calls_do_not_keep_a_busy_session_lent(cluster, monkeypatch)
 def test_only_a_new_attempt_renews_the_loans_of_other_sessions(pause, loans) -> None:
     with selectors.DefaultSelector() as selector:
         shared = lender.Lender(selector)
-        first, second = lender.Lane(shared, None), lender.Lane(shared, None)
+        first, second = lender.LoanPolicy(shared, None), lender.LoanPolicy(shared, None)
         first.want()
         first._loans_left, second._pause_left = 1, pause
         second.want()
@@ -321,7 +330,7 @@ def test_blocks_that_make_calls_need_no_event_loop(
             for _ in range(20):  # these calls end all lending
                 values.keys()
             for session, pause in zip(cluster._sessions(), pauses, strict=False):
-                session.lane._pause = session.lane._pause_left = pause
+                session.loan_policy._pause = session.loan_policy._pause_left = pause
             assert any(count_posts() == 0 for _ in range(2 * lender.PAUSE_CALLS_MAX))
 
 

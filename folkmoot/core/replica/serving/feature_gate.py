@@ -39,7 +39,7 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.corrections import Correction
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
-from folkmoot.core.state.applying.rehearsal import Rehearsal
+from folkmoot.core.state.applying.rehearsal import LevelDryRun
 from folkmoot.core.state.machine import LevelRule
 from folkmoot.core.state.resources.directory import TOGETHER, Directory
 from folkmoot.core.state.sessions.table import Session
@@ -206,7 +206,7 @@ class FeatureGate:
         types, levels = state.directory.types, state.directory.level_rules.features
         markers = 1 if len(operations) > 1 else 0
         try:
-            rehearsal = Rehearsal(state, session, higher(state.levels, types.built_in_levels))
+            rehearsal = LevelDryRun(state, session, higher(state.levels, types.built_in_levels))
             rehearsal.check(operations[markers:], is_transaction=bool(markers))
             features = [feature for call in calls for feature in call.features()]
         except CommandError as failure:

@@ -27,7 +27,7 @@ class Purpose(enum.Enum):
     IMPORT = enum.auto()
 
 
-class Call:
+class MachineCall:
     """One running call from Folkmoot into a machine's code."""
 
     def __init__(self, frame: FrameType, purpose: Purpose) -> None:
@@ -78,13 +78,13 @@ class MachineCode:
         is_known = module_of(frame) in self._modules or frame.f_code in self._methods
         return is_known and not is_folkmoot(frame)
 
-    def find_call(self, stack: Sequence[FrameType]) -> Call | None:
+    def find_call(self, stack: Sequence[FrameType]) -> MachineCall | None:
         """Return the outermost call into a machine on a stack from `stack_of`, if there is one."""
         is_in_server, purpose = False, Purpose.OPERATION
         for position, frame in enumerate(stack):
             module = module_of(frame)
             if module in self._importing:
-                return Call(frame, Purpose.IMPORT)
+                return MachineCall(frame, Purpose.IMPORT)
             if module.startswith(_CALLERS):
                 is_in_server = True
                 if module in _SNAPSHOT_MODULES or frame.f_code.co_name in _SNAPSHOT_FUNCTIONS:
@@ -92,7 +92,7 @@ class MachineCode:
                 elif _replays_finished_entry(frame):
                     purpose = Purpose.REPLAY
             elif is_in_server and self.owns(frame) and is_folkmoot(stack[position - 1]):
-                return Call(frame, purpose)
+                return MachineCall(frame, purpose)
         return None
 
 

@@ -13,7 +13,7 @@ from types import FrameType
 from typing import Self
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.server.hangs.calls import Call, Purpose
+from folkmoot.core.server.hangs.calls import MachineCall, Purpose
 from folkmoot.core.server.hangs.interruption import Interruption
 from folkmoot.core.server.hangs.watch import WARN_S, HangWatch
 from folkmoot.system import cpu_timers
@@ -63,7 +63,7 @@ class CallLimit(HangWatch):
         if self._interruption and self._interruption.frame not in self._calls:
             self._interruption = None  # its frame holds the broken machine's state
 
-    def _observe(self, call: Call) -> None:
+    def _observe(self, call: MachineCall) -> None:
         super()._observe(call)
         if self._is_limited(call) and call.elapsed_s >= self._limit_s:
             if self._interruption is None or self._interruption.frame is not call.frame:
@@ -71,10 +71,10 @@ class CallLimit(HangWatch):
             self._is_attempt_due = True
             self._signal()
 
-    def _is_limited(self, call: Call) -> bool:
+    def _is_limited(self, call: MachineCall) -> bool:
         return self._limit_s > 0 and call.purpose is Purpose.OPERATION
 
-    def _outlook(self, call: Call) -> str:
+    def _outlook(self, call: MachineCall) -> str:
         if self._is_limited(call):
             return f"It will be interrupted after {self._limit_s:g} s (machine_timeout_s)"
         return super()._outlook(call)

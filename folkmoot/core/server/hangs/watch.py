@@ -13,7 +13,7 @@ from typing import ClassVar, Self
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
-from folkmoot.core.server.hangs.calls import Call, MachineCode, stack_of
+from folkmoot.core.server.hangs.calls import MachineCall, MachineCode, stack_of
 from folkmoot.core.state.machine import Machine
 
 INTERVAL_S = 0.5
@@ -31,7 +31,7 @@ class HangWatch:
         self.code = MachineCode()
         self._warn = warn
         self._interval_s = INTERVAL_S
-        self._calls: dict[FrameType, Call] = {}
+        self._calls: dict[FrameType, MachineCall] = {}
         self._stop: native.SimpleQueue[None] = native.SimpleQueue()
         self._thread = native.new_thread(self._run, "folkmoot-hang-watch")
 
@@ -66,12 +66,12 @@ class HangWatch:
                 self._calls[call.frame] = call
                 self._observe(call)
 
-    def _observe(self, call: Call) -> None:
+    def _observe(self, call: MachineCall) -> None:
         if call.elapsed_s >= WARN_S and not call.is_logged:
             call.is_logged = True
             self._warn(call.describe(self._outlook(call)))
 
-    def _outlook(self, call: Call) -> str:
+    def _outlook(self, call: MachineCall) -> str:
         return "It will not be interrupted: if it hangs, end this process and correct the machine"
 
 

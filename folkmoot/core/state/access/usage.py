@@ -35,7 +35,7 @@ class _Sessions(Protocol):
     def count_charged_to(self, identity: str) -> int: ...
 
 
-class Tally(Generic[K]):
+class CachedSum(Generic[K]):
     """A cached sum, whose parts are measured again only after they may have changed.
 
     Each part is called a *term*, and is identified by a key such as a resource.
@@ -94,7 +94,7 @@ class Tally(Generic[K]):
         raise NotImplementedError
 
 
-class ByteTally(Tally["Resource"]):
+class ByteTally(CachedSum["Resource"]):
     """The stored bytes that count for one identity."""
 
     def __init__(self, identity: str, rights: Rights, charged: Iterable[Resource]) -> None:
@@ -132,7 +132,7 @@ class ByteTally(Tally["Resource"]):
         return stored_bytes(term)
 
 
-class WatchTally(Tally[tuple[int, "Resource"]]):
+class WatchTally(CachedSum[tuple[int, "Resource"]]):
     """Counts one identity's watches, summed over its (session ID, open resource) pairs."""
 
     def __init__(self, tallies: WatchTallies, sessions: Iterable[Session]) -> None:

@@ -24,7 +24,7 @@ from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
-from folkmoot.core.protocol.snapshot_data import Unbooked
+from folkmoot.core.protocol.snapshot_data import DeferredSupersessions
 from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.applying.context_checks import (
     STALE_CONTEXT,
@@ -536,8 +536,8 @@ class EntryContext(ReadContext):
             indexes, parts = list(indexes), list(parts)
             owned.remove_all(indexes, parts)
         self._superseded_items.extend(indexes)
-        if type(parts) is Unbooked:
-            self._changes.ledger.unbooked.append(parts)
+        if type(parts) is DeferredSupersessions:
+            self._changes.ledger.deferred.append(parts)
         else:
             self._changes.ledger.superseded_parts.extend(parts)
 

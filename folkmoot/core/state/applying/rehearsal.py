@@ -14,7 +14,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.applying.context import EntryContext
-from folkmoot.core.state.applying.transactions import Plan, Trials
+from folkmoot.core.state.applying.transactions import Plan, TransactionDryRun
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import broken
 from folkmoot.core.state.resources.resource import Resource
@@ -37,7 +37,7 @@ class _DetachedContext(EntryContext):
         return answer(getattr(resource.hooks, question)(*args))
 
 
-class Rehearsal(Trials):
+class LevelDryRun(TransactionDryRun):
     """Dry-runs a session's validated commands as if the feature levels `levels` were active."""
 
     def __init__(self, state: Multiplexer, session: Session, levels: Levels) -> None:

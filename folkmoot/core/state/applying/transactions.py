@@ -198,7 +198,7 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
     return [*found.values()]
 
 
-class Trials:
+class TransactionDryRun:
     """Finds the resources of commands, and runs each command up to its `accept`."""
 
     def __init__(self, context: EntryContext, directory: Directory) -> None:
@@ -316,7 +316,7 @@ class Trials:
         return self._directory.make(self._context, *reference, number=number, pending=pending)
 
 
-class TransactionRunner(Trials):
+class TransactionRunner(TransactionDryRun):
     """Applies either all commands of a transaction or none."""
 
     def __init__(

@@ -37,7 +37,7 @@ def collector(monkeypatch):
     )
     monkeypatch.setattr(abandoned, "gc", fake)
     monkeypatch.setattr(abandoned, "real_time", SimpleNamespace(monotonic=now))
-    monkeypatch.setattr(abandoned.Collector, "allowed_at", -math.inf)
+    monkeypatch.setattr(abandoned.GcTrigger, "allowed_at", -math.inf)
     return fake
 
 
