@@ -20,7 +20,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
-from folkmoot.core.cancellation.shelter import SHELTER, ProtectedTasks, shelter_task
+from folkmoot.core.cancellation.shelter import SHELTER, ProtectedTasks, protect_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.unapplied import log_if_unexpanded
@@ -87,10 +87,12 @@ class Node:
                 f"node {self.config.node_id} was already started: create a new Node to restart it"
             )
         self._server_scope = anyio.CancelScope()  # shielded once the server has started: see _run
-        # A `ProtectedTasks` keeps the server running while asyncio cancels all tasks. A node that is
+        # `ProtectedTasks` keeps the server running while asyncio cancels all tasks. A node that is
         # embedded in a `Cluster` uses that cluster's, so that the client stops before the server.
-        self._own_shelter = None if SHELTER.get() else ProtectedTasks(self._server_scope.cancel)
-        inherited = SHELTER.set(SHELTER.get() or self._own_shelter)
+        self._own_protected_tasks = (
+            None if SHELTER.get() else ProtectedTasks(self._server_scope.cancel)
+        )
+        inherited = SHELTER.set(SHELTER.get() or self._own_protected_tasks)
         try:
             await self._start()
         finally:
@@ -154,9 +156,9 @@ class Node:
 
     async def _run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         assert self._stopped is not None
-        shelter_task()
-        if self._own_shelter is not None:
-            self._own_shelter.add(running_task(), is_main=True)
+        protect_task()
+        if self._own_protected_tasks is not None:
+            self._own_protected_tasks.add(running_task(), is_main=True)
         try:
             # After startup this scope is shielded, so a cancelled block can still close its clients
             # before it stops the server. During startup it is not, because a cancelled caller waits
@@ -186,7 +188,7 @@ class Node:
     ) -> None:
         from folkmoot.admin import AdminApp, HttpServer
 
-        shelter_task()
+        protect_task()
         admin = self.config.admin
         server = HttpServer(
             AdminApp(self), admin.listen, credentials, allowed_hosts=admin.allowed_hosts

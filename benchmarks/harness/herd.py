@@ -220,7 +220,7 @@ class Connection:
                 core.connected(self._number, now)
         else:
             if core.session.owns:
-                self._herd.silence_s = max(self._herd.silence_s, now - core.signs.alive_at)
+                self._herd.silence_s = max(self._herd.silence_s, now - core.heartbeats.alive_at)
             frames = self._reader.feed(data if tls is None else tls.decrypt(data))
             core.received(self._number, frames, now)
 

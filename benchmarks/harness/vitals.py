@@ -85,7 +85,9 @@ class ClientVitals(logging.Handler):
             now = time.monotonic()
             self._delay_s = max(self._delay_s, now - due)
             cores = (one.client.core for one in self._clients)
-            oldest = min((one.signs.alive_at for one in cores if one.session.owns), default=now)
+            oldest = min(
+                (one.heartbeats.alive_at for one in cores if one.session.owns), default=now
+            )
             self._silence_s = max(self._silence_s, now - oldest)
 
 

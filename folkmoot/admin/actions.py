@@ -23,25 +23,25 @@ _JOB_OUTCOMES = {
 }
 
 
-async def break_lock(talk: Conversation, given: Parameters) -> str:
+async def break_lock(connection: Conversation, given: Parameters) -> str:
     """Break a lock, if it is still held under the given token."""
-    await _do(talk, given.number("id"), "break_lock", given.number("token"))
+    await _do(connection, given.number("id"), "break_lock", given.number("token"))
     return "The lock was taken from its holder."
 
 
-async def evict(talk: Conversation, given: Parameters) -> str:
+async def evict(connection: Conversation, given: Parameters) -> str:
     """Evict a holder of a semaphore or read-write lock, or a candidate in an election."""
-    await _do(talk, given.number("id"), "evict", given.number("claim"))
+    await _do(connection, given.number("id"), "evict", given.number("claim"))
     return "It was evicted."
 
 
-async def elect(talk: Conversation, given: Parameters) -> str:
+async def elect(connection: Conversation, given: Parameters) -> str:
     """Have the leader of an election hand over to a candidate."""
-    await _do(talk, given.number("id"), "transfer", given.number("claim"))
+    await _do(connection, given.number("id"), "transfer", given.number("claim"))
     return "The leader was asked to end its work and hand over."
 
 
-async def revoke_job(talk: Conversation, given: Parameters) -> str:
+async def revoke_job(connection: Conversation, given: Parameters) -> str:
     """Take a running job from its worker, if the job still has the given fencing token.
 
     The parameter `then` chooses whether the job fails, is requeued or becomes a dead letter.
@@ -49,30 +49,32 @@ async def revoke_job(talk: Conversation, given: Parameters) -> str:
     job, then, token = given.number("job"), given.text("then"), given.number("token")
     if then not in _JOB_OUTCOMES or not token:
         raise UsageError(f"pass the job's token, and one of {', '.join(_JOB_OUTCOMES)} as `then`")
-    await _do(talk, given.number("id"), "revoke", job, then, "revoked in the console", 0, token)
+    await _do(
+        connection, given.number("id"), "revoke", job, then, "revoked in the console", 0, token
+    )
     return f"Job {job} {_JOB_OUTCOMES[then]}."
 
 
-async def end_session(talk: Conversation, given: Parameters) -> str:
+async def end_session(connection: Conversation, given: Parameters) -> str:
     """End a session."""
-    await _do(talk, DIRECTORY, "end_session", given.number("id"))
+    await _do(connection, DIRECTORY, "end_session", given.number("id"))
     return "The session has ended. Its locks are released when its timeout expires."
 
 
-async def revoke_lease(talk: Conversation, given: Parameters) -> str:
+async def revoke_lease(connection: Conversation, given: Parameters) -> str:
     """End a lease by its number."""
-    await _do(talk, DIRECTORY, "revoke_lease", given.number("id"))
+    await _do(connection, DIRECTORY, "revoke_lease", given.number("id"))
     return "The lease was revoked."
 
 
-async def transfer_leader(talk: Conversation, given: Parameters) -> str:
+async def transfer_leader(connection: Conversation, given: Parameters) -> str:
     """Transfer Raft leadership to a member, and wait up to `TRANSFER_TIMEOUT_S` for it to lead."""
     wanted = given.number("id")
     if not wanted:
         raise UsageError("id is 0: name a member")
-    await talk.ask("request_transfer", wanted)
+    await connection.ask("request_transfer", wanted)
     with anyio.move_on_after(TRANSFER_TIMEOUT_S):
-        while talk.server.replica.raft.leader != wanted:  # noqa: ASYNC110 - there is no event
+        while connection.server.replica.raft.leader != wanted:  # noqa: ASYNC110 - there is no event
             await anyio.sleep(0.05)
         return f"Member {wanted} leads."
     raise Unavailable(
@@ -85,8 +87,8 @@ ACTIONS = break_lock, evict, elect, revoke_job, end_session, revoke_lease, trans
 """The console's actions. Each is served at /do/NAME, where NAME is the function's name."""
 
 
-async def _do(talk: Conversation, resource: int, command: str, *arguments: object) -> None:
+async def _do(connection: Conversation, resource: int, command: str, *arguments: object) -> None:
     with suppress(NotHeld, ResourceDeleted):
-        if await talk.command(resource, command, *arguments):
+        if await connection.command(resource, command, *arguments):
             return
     raise ConditionFailed("it has already ended: nothing was changed")

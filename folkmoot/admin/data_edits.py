@@ -20,12 +20,12 @@ from folkmoot.transport.codec import pack
 _TREE_PATH = re.compile(r"(/[^/]+)+")
 
 
-async def set_entry(talk: Conversation, given: Parameters) -> str:
+async def set_entry(connection: Conversation, given: Parameters) -> str:
     """Store a value if its key still has the given version. Version 0 creates the key.
 
     For a counter, the version is the value that the counter is expected to have.
     """
-    source = await source_to_edit(talk, given, "create", "update")
+    source = await source_to_edit(connection, given, "create", "update")
     encoding = await encoding_of(source, given)
     await _apply(
         source, "set_entry", await _set_command(source, given, encoding), codec=encoding.name
@@ -33,9 +33,9 @@ async def set_entry(talk: Conversation, given: Parameters) -> str:
     return "Saved."
 
 
-async def delete_entry(talk: Conversation, given: Parameters) -> str:
+async def delete_entry(connection: Conversation, given: Parameters) -> str:
     """Delete a key if it still has the given version."""
-    source = await source_to_edit(talk, given, "delete")
+    source = await source_to_edit(connection, given, "delete")
     key, version = given.text("key"), given.number("version")
     # In a tree, a plain delete would orphan the node's children.
     command = "cut_leaf" if source.type == "tree" else "delete"
@@ -43,16 +43,16 @@ async def delete_entry(talk: Conversation, given: Parameters) -> str:
     return "Deleted."
 
 
-async def retry_dead(talk: Conversation, given: Parameters) -> str:
+async def retry_dead(connection: Conversation, given: Parameters) -> str:
     """Return a dead letter to its queue."""
-    source = await source_to_edit(talk, given, "retry")
+    source = await source_to_edit(connection, given, "retry")
     await _apply(source, "retry_dead", ["retry", given.number("key")])
     return "The item is back in the queue."
 
 
-async def discard_dead(talk: Conversation, given: Parameters) -> str:
+async def discard_dead(connection: Conversation, given: Parameters) -> str:
     """Delete an item if it is still a dead letter."""
-    source = await source_to_edit(talk, given, "discard")
+    source = await source_to_edit(connection, given, "discard")
     await _apply(source, "discard_dead", ["discard_dead", given.number("key")])
     return "The item was discarded."
 
@@ -90,7 +90,7 @@ def _reference(source: Source, codec: str) -> int | list[Any]:
     """
     # Below `CODEC_LEVEL`, the server drops the reference's `CodecClaim`, which carries the resource
     # ID. The name alone could then recreate a deleted resource.
-    level = level_of(source.talk.server.replica.multiplexer.levels, PROGRAM)
+    level = level_of(source.connection.server.replica.multiplexer.levels, PROGRAM)
     if not codec or source.codec or not source.kind.has_codec or level < CODEC_LEVEL:
         return source.id
     return [source.name, source.type, 1, {CODEC_KEY: [*CodecClaim(codec, resource_id=source.id)]}]
@@ -104,7 +104,7 @@ async def _apply(source: Source, operation: str, command: list[Any], codec: str 
     target = _reference(source, codec)
     outcome: str | None = "unknown"  # also if the request is cancelled
     try:
-        result = await source.talk.command(target, *command)
+        result = await source.connection.command(target, *command)
         outcome = "applied" if result else None
     except FolkmootError as error:
         if not isinstance(error, OutcomeUnknown):
@@ -112,7 +112,7 @@ async def _apply(source: Source, operation: str, command: list[Any], codec: str 
         raise
     finally:
         if outcome:
-            source.talk.audit(operation, source.name, outcome)
+            source.connection.audit(operation, source.name, outcome)
     if not result:
         is_new = command[0] in ("create", "grow")
         problem = "already exists" if is_new else "was changed or deleted"

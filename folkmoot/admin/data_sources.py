@@ -41,7 +41,7 @@ class Source:
     This base class reads maps and the types built on them, such as sets, trees and values.
     """
 
-    talk: Conversation
+    connection: Conversation
     name: str
     id: int
     type: str
@@ -55,7 +55,7 @@ class Source:
 
     async def page(self, given: Parameters) -> Page:
         """Return the page at `start`, from this server's state. It needs no leader."""
-        keys, values, has_more = await self.talk.read(
+        keys, values, has_more = await self.connection.read(
             self.id, "page", given.text("prefix"), given.text("start"), None, PAGE_ROWS, True
         )
         entries = [self._listed(key, data) for key, data in zip(keys, values, strict=True)]
@@ -63,7 +63,7 @@ class Source:
 
     async def entry(self, given: Parameters) -> Entry | None:
         """Return the entry at `key`, or None."""
-        found = await self.talk.read(self.id, "entry", given.text("key"))
+        found = await self.connection.read(self.id, "entry", given.text("key"))
         if found is None:
             return None
         data, version, ttl_ms = found
@@ -85,10 +85,10 @@ class _Counter(Source):
     """A counter, whose value also serves as its version."""
 
     async def page(self, given: Parameters) -> Page:
-        return Page([Entry("", pack(await self.talk.read(self.id, "get")))])
+        return Page([Entry("", pack(await self.connection.read(self.id, "get")))])
 
     async def entry(self, given: Parameters) -> Entry:
-        value = await self.talk.read(self.id, "get")
+        value = await self.connection.read(self.id, "get")
         return Entry("", pack(value), {"version": str(value)})
 
 
@@ -96,20 +96,22 @@ class _List(Source):
     async def page(self, given: Parameters) -> Page:
         start = _start(given)
         stop = start + PAGE_ROWS
-        values, length = await self.talk.read(self.id, "slice", start, stop)
+        values, length = await self.connection.read(self.id, "slice", start, stop)
         entries = [Entry(str(index), data) for index, data in enumerate(values, start)]
         return Page(entries, str(stop) if stop < length else None)
 
     async def entry(self, given: Parameters) -> Entry | None:
         index = given.number("key")
-        values, _ = await self.talk.read(self.id, "slice", index, index + 1)
+        values, _ = await self.connection.read(self.id, "slice", index, index + 1)
         return Entry(str(index), values[0]) if values else None
 
 
 class _Messages(Source):
     async def page(self, given: Parameters) -> Page:
-        messages, has_more = await self.talk.read(self.id, "tail", _start(given) or None, PAGE_ROWS)
-        unix_ms = self.talk.server.replica.multiplexer.journal.unix
+        messages, has_more = await self.connection.read(
+            self.id, "tail", _start(given) or None, PAGE_ROWS
+        )
+        unix_ms = self.connection.server.replica.multiplexer.journal.unix
         entries = [
             Entry(str(revision), data, {"time": unix_ms(time, revision) / 1000})
             for revision, time, data in messages
@@ -118,24 +120,24 @@ class _Messages(Source):
 
     async def entry(self, given: Parameters) -> Entry | None:
         wanted = given.number("key")
-        *_, found = await self.talk.read(self.id, "read", wanted - 1, 1)
+        *_, found = await self.connection.read(self.id, "read", wanted - 1, 1)
         return Entry(str(wanted), found[0][2]) if found and found[0][0] == wanted else None
 
 
 class _DeadLetters(Source):
     async def page(self, given: Parameters) -> Page:
-        items = await self.talk.read(self.id, "dead", _start(given), PAGE_ROWS)
+        items = await self.connection.read(self.id, "dead", _start(given), PAGE_ROWS)
         entries = [
             Entry(str(item), data, {"attempts": attempts, "reason": reason})
             for item, data, attempts, reason in items
         ]
         # A short page is not necessarily the last: pages also have a size limit.
-        has_more = items and await self.talk.read(self.id, "dead", items[-1][0], 1)
+        has_more = items and await self.connection.read(self.id, "dead", items[-1][0], 1)
         return Page(entries, entries[-1].key if has_more else None)
 
     async def entry(self, given: Parameters) -> Entry | None:
         wanted = given.number("key")
-        found = await self.talk.read(self.id, "dead", wanted - 1, 1)
+        found = await self.connection.read(self.id, "dead", wanted - 1, 1)
         return Entry(str(wanted), found[0][1]) if found and found[0][0] == wanted else None
 
 
@@ -180,23 +182,23 @@ KINDS = {
 
 
 async def find_source(
-    talk: Conversation, name: str, consistency: str = "sequential"
+    connection: Conversation, name: str, consistency: str = "sequential"
 ) -> Source | None:
     """Return the resource with this name, or None if there is none with data to browse."""
-    row = await talk.read(DIRECTORY, "find_codec", name, consistency=consistency)
+    row = await connection.read(DIRECTORY, "find_codec", name, consistency=consistency)
     if row is None or row[1] not in KINDS:
         return None
-    return KINDS[row[1]].source(talk, name, *row)
+    return KINDS[row[1]].source(connection, name, *row)
 
 
-async def source_to_edit(talk: Conversation, given: Parameters, *edits: str) -> Source:
+async def source_to_edit(connection: Conversation, given: Parameters, *edits: str) -> Source:
     """Return the resource to edit, given the `name` and `id` that the caller's page showed.
 
     Raises ConditionFailed if it was deleted or replaced since, and UsageError if its type supports
     none of `edits`.
     """
     name, seen = given.text("name"), given.number("id")
-    source = await find_source(talk, name, "linearizable")
+    source = await find_source(connection, name, "linearizable")
     if source is None or source.id != seen:
         raise ConditionFailed(f"{name!r} was deleted or replaced, so nothing changed: reload it")
     if set(edits).isdisjoint(source.kind.edits):

@@ -12,9 +12,9 @@ from folkmoot.admin.questions import Conversation
 PENDING_MAX = 10
 
 
-async def entries(talk: Conversation, given: Parameters) -> object:
+async def entries(connection: Conversation, given: Parameters) -> object:
     """Return one page of a resource's data, or None if there is none to browse."""
-    source = await find_source(talk, given.text("name"))
+    source = await find_source(connection, given.text("name"))
     if source is None:
         return None
     page, encoding = await source.page(given), await encoding_of(source, given)
@@ -30,7 +30,7 @@ async def entries(talk: Conversation, given: Parameters) -> object:
         "edits": source.kind.edits,
         "has_keys": source.kind.has_keys,
         "has_codec": source.kind.has_codec,
-        "may_edit": talk.may("write", source.name),
+        "may_edit": connection.may("write", source.name),
         "codec": encoding.name,
         "codec_label": encoding.label,
         "codec_warning": encoding.warning,
@@ -44,7 +44,7 @@ async def entries(talk: Conversation, given: Parameters) -> object:
 async def _running(queue: Source, encoding: Encoding) -> dict[int, object]:
     """Return the keys and values of the running jobs that the page lists, by job ID."""
     found: dict[int, object] = {}
-    _, rows = await queue.talk.read(queue.id, "running", 0, PARTIES_MAX)
+    _, rows = await queue.connection.read(queue.id, "running", 0, PARTIES_MAX)
     for _, job, value, _, key, *_ in rows:
         found[job] = {"key": key, **encoding.preview(value)}
         await lowlevel.checkpoint()
@@ -53,9 +53,9 @@ async def _running(queue: Source, encoding: Encoding) -> dict[int, object]:
 
 async def _pending(queue: Source, encoding: Encoding) -> dict[str, list[object]]:
     """Return the first jobs that can be delivered, and the first delayed ones."""
-    ready = await queue.talk.read(queue.id, "next", PENDING_MAX)
-    _, delayed = await queue.talk.read(queue.id, "delayed", 0, 0, PENDING_MAX)
-    now_ms = queue.talk.server.replica.local.estimated_log_time()
+    ready = await queue.connection.read(queue.id, "next", PENDING_MAX)
+    _, delayed = await queue.connection.read(queue.id, "delayed", 0, 0, PENDING_MAX)
+    now_ms = queue.connection.server.replica.local.estimated_log_time()
     found: dict[str, list[object]] = {"ready": [], "delayed": []}
     for state, rows in ("ready", [(now_ms, one) for one in ready]), ("delayed", delayed):
         for due_ms, (job, value, attempts, _) in rows:
@@ -65,9 +65,9 @@ async def _pending(queue: Source, encoding: Encoding) -> dict[str, list[object]]
     return found
 
 
-async def entry(talk: Conversation, given: Parameters) -> object:
+async def entry(connection: Conversation, given: Parameters) -> object:
     """Return one value, with its version if it has one, or None if the value does not exist."""
-    source = await find_source(talk, given.text("name"), "linearizable")
+    source = await find_source(connection, given.text("name"), "linearizable")
     if source is None or (found := await source.entry(given)) is None:
         return None
     encoding = await encoding_of(source, given)

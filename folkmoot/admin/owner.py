@@ -37,8 +37,8 @@ class _OwnerApp(AdminApp):
 
     _data_caller = _caller
 
-    async def _cluster(self, talk: Conversation, given: Parameters) -> object:
-        found: Any = await super()._cluster(talk, given)
+    async def _cluster(self, connection: Conversation, given: Parameters) -> object:
+        found: Any = await super()._cluster(connection, given)
         if self._node.config.is_embedded:  # a background server's address is only a placeholder
             found["members"][0]["client_address"] = f"shared://{self._node.config.data_dir}"
         return found

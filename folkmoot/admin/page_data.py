@@ -113,14 +113,14 @@ class Members:
         self._histories: dict[int, list[list[float]]] = {}
         self._asking = anyio.Lock()
 
-    async def look(self, talk: Conversation) -> dict[str, object]:
+    async def look(self, connection: Conversation) -> dict[str, object]:
         """Return the cluster overview: members, problems, limits and recent write rates."""
         # Query this server first, so that an unauthorized viewer causes no work on the others.
-        own = await talk.ask("history")
+        own = await connection.ask("history")
         async with self._asking:
             if anyio.current_time() > self._asked_at + FRESH_S:
                 # Refresh all statuses together, or members with older ones would seem to lag.
-                self._answers = {**await _ask_others(talk.server, own), "": own}
+                self._answers = {**await _ask_others(connection.server, own), "": own}
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
         # These counts depend on the viewer's permissions, so they replace the cached ones.
         seen = {key: own[key] for key in ("sessions", "leases", "resources", "broken")}
@@ -205,12 +205,16 @@ def _history(histories: list[list[list[float]]]) -> list[list[float]]:
     return found
 
 
-async def overview(talk: Conversation, given: Parameters) -> object:
+async def overview(connection: Conversation, given: Parameters) -> object:
     """List a page of resources, and the latest lost grants, whose locks may no longer be listed."""
-    found = await resources(talk, given)
-    recently_lost = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.recently_lost))
-    names = [name for name in recently_lost if talk.may("read", name)][:LOSSES_MAX]
-    losses = [_last_loss(explanation(name, await talk.ask("explain", name))) for name in names]
+    found = await resources(connection, given)
+    recently_lost = dict.fromkeys(
+        reversed(connection.server.replica.multiplexer.journal.recently_lost)
+    )
+    names = [name for name in recently_lost if connection.may("read", name)][:LOSSES_MAX]
+    losses = [
+        _last_loss(explanation(name, await connection.ask("explain", name))) for name in names
+    ]
     return found | {"losses": [one for one in losses if one]}
 
 
@@ -219,19 +223,21 @@ def _last_loss(report: Explanation) -> dict[str, object] | None:
     return {"name": report.name, **attrs.asdict(losses[-1])} if losses else None
 
 
-async def resources(talk: Conversation, given: Parameters) -> dict[str, object]:
+async def resources(connection: Conversation, given: Parameters) -> dict[str, object]:
     """List resources whose names start with `search`, or contain `contains`."""
     after, is_cut = given.text("after"), False
     if text := given.text("contains"):
-        rows, is_cut = await _containing(talk, text, after)
+        rows, is_cut = await _containing(connection, text, after)
     else:
-        rows = await talk.read(DIRECTORY, "list", given.text("search"), after, RESOURCES_MAX + 1)
-    found = [await _described(talk, row, PARTIES_IN_LISTING) for row in rows[:RESOURCES_MAX]]
+        rows = await connection.read(
+            DIRECTORY, "list", given.text("search"), after, RESOURCES_MAX + 1
+        )
+    found = [await _described(connection, row, PARTIES_IN_LISTING) for row in rows[:RESOURCES_MAX]]
     last = found[-1]["name"] if len(rows) > RESOURCES_MAX else None
     return {"rows": found, "next": last, "is_cut": is_cut}
 
 
-async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
+async def _containing(connection: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
     """Return the directory rows whose names contain `text`, and whether the scan was cut short.
 
     The scan stops when it has more than `RESOURCES_MAX` matches. It is cut short after
@@ -239,38 +245,40 @@ async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[A
     """
     found: list[Any] = []
     for _ in range(SEARCHED_PAGES_MAX):
-        rows = await talk.read(DIRECTORY, "list", "", after, LIST_MAX)
+        rows = await connection.read(DIRECTORY, "list", "", after, LIST_MAX)
         found += [row for row in rows if text in row[0]]
         if len(rows) < LIST_MAX or len(found) > RESOURCES_MAX:
             return found, False
         after = rows[-1][0]
-    return found + await talk.read(DIRECTORY, "list", text, after, RESOURCES_MAX + 1), True
+    return found + await connection.read(DIRECTORY, "list", text, after, RESOURCES_MAX + 1), True
 
 
-async def resource(talk: Conversation, given: Parameters) -> object:
+async def resource(connection: Conversation, given: Parameters) -> object:
     """Return the details and recent events for a name, even if its resource no longer exists."""
     name = given.text("name")
-    report = explanation(name, await talk.ask("explain", name))
-    row = await talk.read(DIRECTORY, "find", name)
-    found = row and await _described(talk, row, PARTIES_MAX)
+    report = explanation(name, await connection.ask("explain", name))
+    row = await connection.read(DIRECTORY, "find", name)
+    found = row and await _described(connection, row, PARTIES_MAX)
     if found and found["type"] == "queue" and not found["trouble"]:
         with suppress(ResourceDeleted):
-            found |= await _jobs(talk, found["id"])
+            found |= await _jobs(connection, found["id"])
     return {
         "resource": found,
-        "may_operate": talk.may("admin", name),
+        "may_operate": connection.may("admin", name),
         "loss": _last_loss(report),
         "known_since": report.since,
         "happenings": [attrs.asdict(one) for one in reversed(report.happenings)],
     }
 
 
-async def sessions(talk: Conversation, given: Parameters) -> object:
+async def sessions(connection: Conversation, given: Parameters) -> object:
     """List a page of sessions by ID, with a sample of what each owns, and the busiest sessions."""
-    rows = await talk.ask("owners", given.number("after", "0"), given.text("search"), OWNERS_MAX)
-    rates = await _request_rates(talk)
+    rows = await connection.ask(
+        "owners", given.number("after", "0"), given.text("search"), OWNERS_MAX
+    )
+    rates = await _request_rates(connection)
     ids = rates.busiest(BUSIEST_MAX)
-    busiest = await talk.ask("sessions", BUSIEST_MAX, ids)
+    busiest = await connection.ask("sessions", BUSIEST_MAX, ids)
     return {
         "rows": [rates.added_to(row) for row in rows],
         "next": rows[-1]["session_id"] if len(rows) == OWNERS_MAX else None,
@@ -278,19 +286,19 @@ async def sessions(talk: Conversation, given: Parameters) -> object:
     }
 
 
-async def session(talk: Conversation, given: Parameters) -> object:
+async def session(connection: Conversation, given: Parameters) -> object:
     """Return the details of one session, or None if it has ended."""
     wanted = given.number("id")
-    rows = await talk.ask("owners", wanted - 1, "", 1)
+    rows = await connection.ask("owners", wanted - 1, "", 1)
     if not rows or rows[0]["session_id"] != wanted:
         return None
-    return (await _request_rates(talk)).added_to(rows[0])
+    return (await _request_rates(connection)).added_to(rows[0])
 
 
-async def _request_rates(talk: Conversation) -> RequestRates:
+async def _request_rates(connection: Conversation) -> RequestRates:
     """Collect the request rates from all members. Only this server checks the viewer's rights."""
-    server, rates = talk.server, RequestRates()
-    rates.add(await talk.ask("request_rates"))
+    server, rates = connection.server, RequestRates()
+    rates.add(await connection.ask("request_rates"))
 
     async def ask(address: str) -> object:
         cluster_id = server.replica.cluster_id
@@ -305,24 +313,24 @@ async def _request_rates(talk: Conversation) -> RequestRates:
     return rates
 
 
-async def leases(talk: Conversation, given: Parameters) -> object:
+async def leases(connection: Conversation, given: Parameters) -> object:
     """List leases by number: the viewer's own, or all for an administrator."""
-    found = await talk.read(DIRECTORY, "list_leases", given.number("after", "0"))
+    found = await connection.read(DIRECTORY, "list_leases", given.number("after", "0"))
     keys = "number", "label", "ttl_ms", "remaining_ms", "name", "identity"
     rows = [dict(zip(keys, row, strict=True)) for row in found[:LEASES_MAX]]
     return {"rows": rows, "next": rows[-1]["number"] if len(found) > LEASES_MAX else None}
 
 
-async def lease(talk: Conversation, given: Parameters) -> object:
+async def lease(connection: Conversation, given: Parameters) -> object:
     """Describe one lease and what it owns; None if it has ended."""
-    return await talk.ask("lease", given.number("id"))
+    return await connection.ask("lease", given.number("id"))
 
 
 VIEWS = overview, resources, resource, sessions, session, leases, lease
 """The console's views. Each is served at /page/NAME, where NAME is the function's name."""
 
 
-async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str, Any]:
+async def _described(connection: Conversation, row: list[Any], most: int) -> dict[str, Any]:
     """Describe the resource in a directory row, naming up to `most` holders and waiters each.
 
     Callers query one resource at a time, so that the server can do other work in between.
@@ -340,7 +348,7 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     try:
         # A state machine need not have a `describe` query, and the resource may be gone by now.
         with suppress(BadCommand, ResourceDeleted):
-            answer = await talk.read(number, "describe")
+            answer = await connection.read(number, "describe")
     except LimitExceeded:
         found["trouble"] = "not asked: your quota of operations is used up"
     except CommandError:  # hide the error's text, which may contain a stored value
@@ -351,13 +359,13 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _HIDDEN_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
     found |= {"facts": facts} | _parties(
-        kind, answer, talk.server.replica.local.estimated_log_time(), most
+        kind, answer, connection.server.replica.local.estimated_log_time(), most
     )
     if kind == "schedule":
         found["last_due"] = answer["fired_ms"] / 1000
     elif kind == "topic" and "retention" in answer:
         found |= _topic(answer, most)
-    _note_owners(talk, [*found["holders"], *found["waiters"]])
+    _note_owners(connection, [*found["holders"], *found["waiters"]])
     return found
 
 
@@ -370,9 +378,9 @@ def _topic(answer: dict[str, Any], most: int) -> dict[str, object]:
     return {"facts": facts, "topic": answer | {"cursors": cursors}}
 
 
-def _note_owners(talk: Conversation, parties: list[dict[str, Any]]) -> None:
+def _note_owners(connection: Conversation, parties: list[dict[str, Any]]) -> None:
     """Mark the holders and waiters that are leases, or whose sessions have ended."""
-    table = talk.server.replica.multiplexer.sessions
+    table = connection.server.replica.multiplexer.sessions
     for party in parties:
         if left := table.leaving.get(party["session"]):
             party.update(client=left.client_name, has_ended=True)
@@ -380,11 +388,11 @@ def _note_owners(talk: Conversation, parties: list[dict[str, Any]]) -> None:
             party["is_lease"] = True
 
 
-async def _jobs(talk: Conversation, queue: int) -> dict[str, object]:
+async def _jobs(connection: Conversation, queue: int) -> dict[str, object]:
     """Describe a queue's oldest running jobs, and why its ready jobs are not delivered."""
-    status = status_of(await talk.read(queue, "status"))
-    _, rows = await talk.read(queue, "running", 0, PARTIES_MAX)
-    local = talk.server.replica.local
+    status = status_of(await connection.read(queue, "status"))
+    _, rows = await connection.read(queue, "running", 0, PARTIES_MAX)
+    local = connection.server.replica.local
     idle_s = (local.estimated_log_time() - local.multiplexer.time) / 1000
     jobs = [
         {
@@ -398,7 +406,7 @@ async def _jobs(talk: Conversation, queue: int) -> dict[str, object]:
         }
         for token, job, _, attempt, _, session, client, age_ms, blocks in rows
     ]
-    _note_owners(talk, jobs)
+    _note_owners(connection, jobs)
     ready_s = status.oldest_ready_age
     return {
         "holders": jobs,

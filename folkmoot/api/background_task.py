@@ -47,7 +47,7 @@ class BackgroundTask:
         self._started = anyio.Event()
         self._ended = anyio.Event()
         self._scope = anyio.CancelScope()
-        self._shelter = ProtectedTasks(stop or self._scope.cancel)
+        self._protected_tasks = ProtectedTasks(stop or self._scope.cancel)
         self._task: object = None
         self._loop: object = None
 
@@ -62,7 +62,7 @@ class BackgroundTask:
             self._task = sys.modules["trio"].lowlevel.spawn_system_task(self._run)
         else:
             self._task = asyncio.get_running_loop().create_task(self._run())
-            self._shelter.add(self._task, is_main=True)
+            self._protected_tasks.add(self._task, is_main=True)
         try:
             await self._started.wait()
         except BaseException:
@@ -90,7 +90,7 @@ class BackgroundTask:
             await self._ended.wait()
 
     async def _run(self) -> None:
-        SHELTER.set(self._shelter)
+        SHELTER.set(self._protected_tasks)
         try:
             with self._scope:
                 await self._function(self._started.set)

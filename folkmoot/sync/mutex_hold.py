@@ -1,4 +1,4 @@
-"""The process-local part of a mutex: a lock between threads (`MutexState`) and its ownership (`Hold`).
+"""The process-local part of a mutex: a lock between threads (`MutexState`) and its owner (`Hold`).
 
 A signal handler can raise between any two lines here. Each state change is therefore either a
 single call into C, or safe to repeat.

@@ -27,7 +27,7 @@ from typing import Self
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.cancellation.uncancelled import UncancelledTasks
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import RemoteProtocolError, UsageError
@@ -70,7 +70,7 @@ class BaseTransport:
         self._closing = False
         self._failure: BaseException | None = None
 
-    def room(self) -> int:
+    def links_available(self) -> int:
         """Return how many more links can be opened. By default there is no practical limit."""
         return 1 << 31
 
@@ -189,7 +189,7 @@ class BaseTransport:
         return tasks
 
     async def _guard(self) -> None:
-        shelter_task()
+        protect_task()
         try:
             await self._wake_guard.wait()
         finally:

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.transport.resolver import NAMES_MAX, RETRY_S, Name, Resolver, is_ip_address
 
 T = TypeVar("T")
@@ -168,7 +168,7 @@ class _Race(Generic[T]):
                 await self._changed.wait()
 
     async def _attempt(self, ip: str) -> None:
-        shelter_task()
+        protect_task()
         try:
             self._connections.append((ip, await self._connect(ip)))
         except Exception as error:  # noqa: BLE001 - raised by run() if no attempt succeeds

@@ -170,7 +170,7 @@ class Transport(Protocol):
         Raises ConfigError, with the address and cause, if listening fails.
         """
 
-    def room(self) -> int:
+    def links_available(self) -> int:
         """Return how many more links can be opened while leaving file descriptors in reserve."""
 
     @property

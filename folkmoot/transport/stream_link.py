@@ -9,7 +9,7 @@ from __future__ import annotations
 import anyio
 from anyio.abc import ByteStream
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.transport.address import cause_of
 from folkmoot.transport.base import BaseLink, BaseTransport
 
@@ -77,7 +77,7 @@ class StreamLink(BaseLink):
             self._peer_ended()
 
     async def _write_until_closed(self) -> None:
-        shelter_task()
+        protect_task()
         try:
             while True:
                 while self._pending:

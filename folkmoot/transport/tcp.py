@@ -213,8 +213,8 @@ class TcpTransport(BaseTransport):
         """Start the task that reads and writes a stream link."""
         self._running().start_soon(link.run)
 
-    def room(self) -> int:
-        """Return how many more links there are file descriptors for (see Transport.room)."""
+    def links_available(self) -> int:
+        """Return how many more links there are file descriptors for."""
         return room_for_links()
 
     @property

@@ -600,7 +600,7 @@ def _(it: SortedKeys[Any]) -> None:
 def _(it: Maintenance) -> None:
     if it._timer.poll_at == -math.inf:
         return  # all maintenance tasks will be polled in the next loop iteration anyway
-    due = it._deadline(it._local.clock())
+    due = it._deadline(it._member.clock())
     due_at = it._timer.due_at
     assert due_at <= due + 0.002, f"a part is due at {due}, and none is asked before {due_at}"
 
@@ -951,10 +951,10 @@ def _(it: QueueOrder) -> None:
     for key, oldest in it._oldest.items():
         assert oldest.older is None
         last, behind = oldest, 0
-        while last.younger is not None:
-            assert last.order <= last.younger.order
-            assert last.younger.older is last
-            last, behind = last.younger, behind + 1
+        while last.newer is not None:
+            assert last.order <= last.newer.order
+            assert last.newer.older is last
+            last, behind = last.newer, behind + 1
         assert it._behind.get(key) == (behind or None)
         assert last is it._youngest[key]
 

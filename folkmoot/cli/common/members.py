@@ -54,8 +54,8 @@ async def ask(
     """
 
     async def once() -> object:
-        async with conversation(address, timeout_s=timeout_s, who=who) as talk:
-            return await talk.ask(operation, *arguments)
+        async with conversation(address, timeout_s=timeout_s, who=who) as connection:
+            return await connection.ask(operation, *arguments)
 
     async def attempt() -> object:
         try:
@@ -110,8 +110,8 @@ async def ask_best_informed(
     """
 
     async def attempt() -> _T:
-        async with best_informed(view, timeout_s) as talk:
-            return await questions(talk)
+        async with best_informed(view, timeout_s) as connection:
+            return await questions(connection)
 
     return await across_servers(_best_informed(view).address_from_here, attempt)
 

@@ -202,6 +202,6 @@ async def conversation(
     except (OSError, anyio.BrokenResourceError) as error:
         raise ConnectionLost(f"{address}: {cause_of(error)}") from None
     async with stream:
-        talk = Conversation(address, stream, timeout_s)
-        await talk.greet(who)
-        yield talk
+        connection = Conversation(address, stream, timeout_s)
+        await connection.greet(who)
+        yield connection

@@ -391,7 +391,7 @@ def run_under(
 
     async def main(signals: Signals) -> int:
         async def run(variables: dict[str, str]) -> int:
-            grace_s = grace_within(options, times, cluster.client.core.signs.timeout_s)
+            grace_s = grace_within(options, times, cluster.client.core.heartbeats.timeout_s)
             return await child.run_guarded(
                 command,
                 {**variables, URL_VARIABLE: options.url},

@@ -150,7 +150,7 @@ async def _restart(scene: Scene, cluster: LocalCluster) -> None:
         scene.say(f"node {server.node_id} is back and has caught up", "green")
         scene.phase = "whole again"
         return
-    scene.fault(f"node {server.node_id} has not caught up; {server.last_words()}")
+    scene.fault(f"node {server.node_id} has not caught up; {server.describe_exit()}")
 
 
 def _has_caught_up(scene: Scene, node_id: int) -> bool:

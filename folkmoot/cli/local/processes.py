@@ -153,7 +153,7 @@ class LocalServer:
         self._read_bytes += len(text) + len(newline)
         return text.decode(errors="replace").splitlines()
 
-    def last_words(self, count: int = 5) -> str:
+    def describe_exit(self, count: int = 5) -> str:
         """Describe the process's exit status, followed by the last `count` lines of its log."""
         status = self.process.poll() if self.process else None
         how = "is running" if status is None else ending(status)
@@ -232,7 +232,7 @@ class LocalCluster:
             while True:
                 for server in self.servers:
                     if not server.running:
-                        raise ServerDied(server.last_words())
+                        raise ServerDied(server.describe_exit())
                 with contextlib.suppress(Unavailable):
                     view = await look(self.addresses, timeout_s=1.0)
                     if view.leader is not None:
@@ -242,7 +242,8 @@ class LocalCluster:
                         return view.leader.node_id
                 await anyio.sleep(0.05)
         raise Unavailable(
-            f"the servers elected no leader within {timeout_s:g} s; {self.servers[0].last_words()}"
+            f"the servers elected no leader within {timeout_s:g} s; "
+            f"{self.servers[0].describe_exit()}"
         )
 
     async def stop(self) -> None:

@@ -181,14 +181,14 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
 
         def check_running() -> None:
             if not server.running:
-                raise CannotStart(server.last_words())
+                raise CannotStart(server.describe_exit())
 
         try:
             node_id = await joined(options, server.member.peer_address, check_running)
             options.out.line(f"node {node_id} at {address} is a member; press Ctrl-C to remove it")
             while server.running:  # noqa: ASYNC110 - a process, which tells nobody
                 await anyio.sleep(WATCH_INTERVAL_S)
-            options.out.line(server.last_words())
+            options.out.line(server.describe_exit())
         finally:
             try:
                 with anyio.move_on_after(READY_TIMEOUT_S, shield=True):
@@ -307,7 +307,7 @@ class Teller:
         for server in self.cluster.servers:
             if not server.running and server.node_id not in self._gone:
                 self._gone.add(server.node_id)
-                self.say(server.last_words(), style="red", node_id=server.node_id)
+                self.say(server.describe_exit(), style="red", node_id=server.node_id)
                 again = typed(f"folkmoot {shlex.join(server.arguments)}")
                 self.say(f"start it again:  {again}", node_id=server.node_id)
 

@@ -173,7 +173,9 @@ def is_silence(error: FolkmootError, *, ignoring: str = "") -> bool:
 
 async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:
     try:
-        return await ask_best_informed(view, timeout_s, lambda talk: diagnose_queues(talk.ask))
+        return await ask_best_informed(
+            view, timeout_s, lambda connection: diagnose_queues(connection.ask)
+        )
     except BadCommand:
         return [Finding(State.UNKNOWN, "jobs", "this server does not count jobs", _UPGRADE)]
     except FolkmootError as error:

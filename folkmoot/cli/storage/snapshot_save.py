@@ -69,14 +69,14 @@ async def _save_once(
     with target(path, force=force, encrypt_for=encrypt_for) as file:
         view, leader = await _leader(options)
         address, who = leader.address_from_here, Expected(leader.cluster_id, leader.node_id)
-        async with conversation(address, timeout_s=options.timeout, who=who) as talk:
-            ready = await _prepared(options, talk, erase=erase)
-            writer = _begin(file, talk, ready)
+        async with conversation(address, timeout_s=options.timeout, who=who) as connection:
+            ready = await _prepared(options, connection, erase=erase)
+            writer = _begin(file, connection, ready)
             with progress(options, "saving", writer.table.size_bytes) as bar:
-                async for number, data in _chunks(talk, writer):
+                async for number, data in _chunks(connection, writer):
                     file.append(writer, number, data)
                     bar.update(writer.written_bytes)
-            await talk.ask("snapshot_end")
+            await connection.ask("snapshot_end")
         found = await read_back(writer)
         cluster = view.best.get("cluster")
         setting = COUNTS_DOWNTIME if ready.get("count_downtime") else ""
@@ -104,27 +104,28 @@ async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
         await anyio.sleep(POLL_S)
 
 
-def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> BackupWriter:
+def _begin(file: SaveTarget, connection: Conversation, ready: dict[str, Any]) -> BackupWriter:
     try:
         return file.begin(ready["table"], ready.get("public_key", ""), ready.get("file_keys", []))
     except RemoteProtocolError as error:
-        raise RemoteProtocolError(f"{talk.address}: {Exception.__str__(error)}") from None
+        raise RemoteProtocolError(f"{connection.address}: {Exception.__str__(error)}") from None
 
 
-async def _prepared(options: Options, talk: Conversation, *, erase: bool) -> dict[str, Any]:
+async def _prepared(options: Options, connection: Conversation, *, erase: bool) -> dict[str, Any]:
     """Wait for a snapshot that covers all acknowledged writes. Return its file table and keys."""
-    index = await talk.index_now()
+    index = await connection.index_now()
     arguments = (index, True) if erase else (index,)
     notify_at: float = anyio.current_time() + SAY_AFTER_S
     while True:
         try:
-            answer: dict[str, Any] = await talk.ask("snapshot_begin", *arguments)
+            answer: dict[str, Any] = await connection.ask("snapshot_begin", *arguments)
         except BadCommand as error:
             if not erase:
                 raise
             raise UsageError(
-                f"--erase-deleted needs Folkmoot 0.9.0 or later on the leader, {talk.address}: "
-                "upgrade it, or stop a member and pass its directory with --data"
+                f"--erase-deleted needs Folkmoot 0.9.0 or later on the leader, "
+                f"{connection.address}: upgrade it, or stop a member and pass its directory with "
+                "--data"
             ) from error
         if answer["phase"] == "ready":
             return answer
@@ -134,16 +135,18 @@ async def _prepared(options: Options, talk: Conversation, *, erase: bool) -> dic
         await anyio.sleep(POLL_S)
 
 
-async def _chunks(talk: Conversation, writer: BackupWriter) -> AsyncIterator[tuple[int, bytes]]:
+async def _chunks(
+    connection: Conversation, writer: BackupWriter
+) -> AsyncIterator[tuple[int, bytes]]:
     """Download the snapshot with pipelined requests, yielding (file number, bytes) in order."""
     asked: list[tuple[int, int]] = []
     for number, offset, size_bytes in _places(writer):
         if len(asked) >= _WINDOW:
-            yield await _chunk(talk, *asked.pop(0))
-        await talk.send("snapshot_read", number, offset, size_bytes)
+            yield await _chunk(connection, *asked.pop(0))
+        await connection.send("snapshot_read", number, offset, size_bytes)
         asked.append((number, size_bytes))
     for one in asked:
-        yield await _chunk(talk, *one)
+        yield await _chunk(connection, *one)
 
 
 def _places(writer: BackupWriter) -> Iterator[tuple[int, int, int]]:
@@ -152,11 +155,11 @@ def _places(writer: BackupWriter) -> Iterator[tuple[int, int, int]]:
             yield number, offset, min(READ_BYTES_MAX, one.entry.end - offset)
 
 
-async def _chunk(talk: Conversation, number: int, size_bytes: int) -> tuple[int, bytes]:
-    data = await talk.answer(timeout_s=SILENCE_S)  # the server may be throttling the transfer
+async def _chunk(connection: Conversation, number: int, size_bytes: int) -> tuple[int, bytes]:
+    data = await connection.answer(timeout_s=SILENCE_S)  # the server may be throttling the transfer
     if type(data) is not bytes or len(data) != size_bytes:
         raise RemoteProtocolError(
-            f"{talk.address} did not send the expected {size_bytes} bytes of file {number}"
+            f"{connection.address} did not send the expected {size_bytes} bytes of file {number}"
         )
     return number, data
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import SHELTER, shelter_task
+from folkmoot.core.cancellation.shelter import SHELTER, protect_task
 
 
 class UncancelledTasks:
@@ -25,7 +25,7 @@ class UncancelledTasks:
         self._group = group
         self._scopes: set[anyio.CancelScope] = set()
         self._ended = False
-        self._shelter = SHELTER.get()
+        self._protected_tasks = SHELTER.get()
 
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         """Start a task."""
@@ -33,7 +33,7 @@ class UncancelledTasks:
 
     async def run(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         """Run `function` in the calling task, shielded from cancellation until `end`."""
-        shelter_task(self._shelter)
+        protect_task(self._protected_tasks)
         with anyio.CancelScope(shield=True) as scope:
             self._scopes.add(scope)
             try:

@@ -22,7 +22,7 @@ class BlockedCalls:
 
     def start_failed(self, core: SessionClient, reason: str, now: float) -> None:
         """Handle a connection attempt that failed because no server could be started."""
-        if core.signs.can_time_out or now < self._quiet_until:
+        if core.heartbeats.can_time_out or now < self._quiet_until:
             return
         issued = core.pipeline.issued + core.reads.issued
         is_waiting = core.pipeline.outbox or core.pipeline.in_flight or core.reads.queued

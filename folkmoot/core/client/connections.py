@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.client.blocked_calls import BlockedCalls
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.diagnostics import loggers
@@ -239,7 +239,7 @@ def _warn_of_outdated_url(cluster: OwnCluster) -> None:
 async def _connect(
     address: str, connection: Connection, transport: Transport, config: ClientConfig
 ) -> None:
-    shelter_task()
+    protect_task()
     try:
         with real_time.move_on_after(config.connect_timeout_s) as timeout, connection.attempt():
             connection.link = await transport.connect(

@@ -46,7 +46,7 @@ class Applier:
         comparison: StateComparison,
         maintenance: Maintenance,
     ) -> None:
-        self._local = local
+        self._member = local
         self._storage = storage
         self._timer = timer
         self._timings = timings
@@ -71,7 +71,7 @@ class Applier:
 
         The entries must already be durable on this server.
         """
-        local, compacting = self._local, self._compacting
+        local, compacting = self._member, self._compacting
         state, log = local.multiplexer, local.raft.state.log
         first_index, applied_bytes, ends_at = state.index, 0, now + APPLY_S
         applied_at, is_late = now, False
@@ -119,11 +119,11 @@ class Applier:
             self._timer.request()
         if not self._compacting.is_slicing:
             return True
-        return self._local.multiplexer.save_before(batch, lambda: self._local.clock() >= ends_at)
+        return self._member.multiplexer.save_before(batch, lambda: self._member.clock() >= ends_at)
 
     def _read_batches(self, commit_index: int) -> list[Batch]:
         """Read the next batches from disk, because they are no longer cached."""
-        first = self._local.multiplexer.index + 1
+        first = self._member.multiplexer.index + 1
         found = self._storage.read(first, APPLY_BYTES_PER_TURN)
         assert found, f"the log has no batch at {first}, committed is {commit_index}"
         assert found[0].first_index == first, f"batch {found[0].first_index} for index {first}"
@@ -172,21 +172,21 @@ class Applier:
 
         Only a leader that has replayed its log counts them, so a restart does not count them again.
         """
-        if self._local.raft.is_leader_ready:
+        if self._member.raft.is_leader_ready:
             self._counts.dead_letters_dropped += len(queues)
             self._drop_log.unreported.update(queues)
         for event in self._drop_log.due(now):
-            self._local.trace(event)
+            self._member.trace(event)
 
     def _count_losses(self, applied: Applied) -> None:
         """Update the metrics for expired sessions, expired leases and dropped events.
 
         Only a leader counts, and not while it replays its log, or every restart would raise alerts.
         """
-        if self._local.raft.is_leader_ready:
+        if self._member.raft.is_leader_ready:
             counts = self._counts
             counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
             counts.leases_expired += sum(one.reason == "expired" for one in applied.leases_ended)
             counts.resyncs += applied.resyncs
             if applied.flooded:
-                self._local.trace(applied.flooded)
+                self._member.trace(applied.flooded)

@@ -60,7 +60,7 @@ class ClusterSpace:
     def __init__(
         self, local: LocalMember, disk: DiskBudget, memory: MemoryBudget, post: Post
     ) -> None:
-        self._local = local
+        self._member = local
         self._disk = disk
         self._memory = memory
         self._post = post
@@ -117,7 +117,7 @@ class ClusterSpace:
         the member has missed the announcement.
         """
         self._reports[report.node_id] = report, now
-        if report.is_full and self._local.raft.role is Role.LEADER:
+        if report.is_full and self._member.raft.role is Role.LEADER:
             self._send_shortage(report.node_id)
 
     def heard_shortage(
@@ -145,7 +145,7 @@ class ClusterSpace:
     def _send_report(self, report: SpaceReport, now: float) -> None:
         self._reported = report
         self._reported_at.append(now)
-        members = self._local.raft.configuration.members
+        members = self._member.raft.configuration.members
         for node_id in sorted(self._listeners & members.keys()):
             self._post(node_id, encode_space(report))
         # Reset the recorded term, so that a leader's `_announce` repeats an ongoing shortage before
@@ -171,7 +171,7 @@ class ClusterSpace:
         A leader also tells Raft which followers have full disks, and announces any change in the
         shortage to the other members.
         """
-        local, raft = self._local, self._local.raft
+        local, raft = self._member, self._member.raft
         if now >= self._commit_marks[1][0] + MEASURE_S:
             self._commit_marks = [self._commit_marks[1], (now, raft.commit_index)]
         matches = raft.reachable_matches(now)
@@ -196,7 +196,7 @@ class ClusterSpace:
             self._announce(raft.term)
 
     def _update_successor(self, now: float) -> None:
-        if self._local.raft.role is not Role.LEADER or self._disk.shortage is None:
+        if self._member.raft.role is not Role.LEADER or self._disk.shortage is None:
             self.awaits_successor, self._successor_deadline = False, math.inf
             return
         self._successor_deadline = min(self._successor_deadline, now + SUCCESSOR_WAIT_S)
@@ -213,12 +213,12 @@ class ClusterSpace:
         self._announced = term, shortage
         if before == self._announced or (shortage is None and before[1] is None):
             return
-        for node_id in sorted(self._local.raft.configuration.members):
-            if node_id != self._local.node_id:
+        for node_id in sorted(self._member.raft.configuration.members):
+            if node_id != self._member.node_id:
                 self._send_shortage(node_id)
 
     def _send_shortage(self, node_id: NodeId) -> None:
-        term, is_listener = self._local.raft.term, node_id in self._listeners
+        term, is_listener = self._member.raft.term, node_id in self._listeners
         frame = encode_shortage(term, self._enforced_shortage, names_member=is_listener)
         self._post(node_id, frame)
 
@@ -237,7 +237,7 @@ class ClusterSpace:
         During a shortage, only commands that free space are accepted. A follower relies on its
         current leader's last announcement, until that expires.
         """
-        state = self._local.raft.state
+        state = self._member.raft.state
         if state.role is Role.LEADER:
             return None if self.own_shortage is None else self._enforced_shortage
         sender, term, shortage = self._heard
@@ -251,7 +251,7 @@ class ClusterSpace:
 
     def better_leaders(self, node_id: NodeId, now: float) -> set[NodeId]:
         """If the disk of `node_id` is low, return the members that should lead in its place."""
-        report, local = self._report(node_id, now), self._local
+        report, local = self._report(node_id, now), self._member
         if report is None or report.shortage is None:
             return set()
         # If this server's own disk is the low one, ignore reports from before it became low. Other
@@ -265,12 +265,12 @@ class ClusterSpace:
         """Return the reports of reachable followers that arrived after `since`."""
         return [
             report
-            for one in self._local.raft.reachable_matches(now)
+            for one in self._member.raft.reachable_matches(now)
             if (report := self._report(one, now)) is not None and self._reports[one][1] > since
         ]
 
     def _with_more_space(self, report: SpaceReport, candidates: list[SpaceReport]) -> set[NodeId]:
-        local, others = self._local, {one.node_id: one for one in candidates}
+        local, others = self._member, {one.node_id: one for one in candidates}
         margin_bytes = 2 * local.config.storage.segment_bytes
         return better_leaders(report, others, local.raft.configuration.quorums, margin_bytes)
 
@@ -278,11 +278,11 @@ class ClusterSpace:
     def _own_report(self) -> SpaceReport:
         disk = self._disk
         return SpaceReport(
-            self._local.node_id, disk.allowance_bytes, disk.free_bytes or 0, disk.shortage
+            self._member.node_id, disk.allowance_bytes, disk.free_bytes or 0, disk.shortage
         )
 
     def _report(self, node_id: NodeId, now: float) -> SpaceReport | None:
-        if node_id == self._local.node_id:
+        if node_id == self._member.node_id:
             return self._own_report
         report, heard_at = self._reports.get(node_id, (None, -math.inf))
         return report if now < heard_at + REPORT_TTL_S else None

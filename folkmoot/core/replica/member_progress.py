@@ -95,7 +95,7 @@ class MemberProgress:
     """
 
     def __init__(self, local: LocalMember, sender: SnapshotSender) -> None:
-        self._local = local
+        self._member = local
         self._sender = sender
         self._term = 0
         self._followers: dict[NodeId, _Follower] = {}
@@ -104,7 +104,7 @@ class MemberProgress:
 
     def turn(self, now: float) -> None:
         """On a leader, record each follower's progress, at most once per _SAMPLE_S."""
-        raft = self._local.raft
+        raft = self._member.raft
         if raft.role is not Role.LEADER or raft.term != self._term:
             self._term, self._followers, self._probe = raft.term, {}, _Probe(0, -math.inf)
         if raft.role is not Role.LEADER or now < self._sample_at:
@@ -130,18 +130,18 @@ class MemberProgress:
         position = known["match_index"], snapshot["received_bytes"] if snapshot else 0
         # Restoring a snapshot can take minutes, and only the follower sees its progress.
         is_restoring = snapshot and snapshot["received_bytes"] >= snapshot["size_bytes"]
-        if is_restoring or known["match_index"] >= self._local.raft.last_index:
+        if is_restoring or known["match_index"] >= self._member.raft.last_index:
             follower.waiting_since = None
         elif follower.waiting_since is None or position > follower.position:
             follower.waiting_since = now
         follower.position = position
         before_s = follower.stalled_s
         follower.stalled_s = 0.0 if follower.waiting_since is None else now - follower.waiting_since
-        is_responding = known["silent_s"] < self._local.config.raft.election_timeout_s
+        is_responding = known["silent_s"] < self._member.config.raft.election_timeout_s
         if before_s < STALL_S <= follower.stalled_s:
-            self._local.trace(MemberStalled(node_id, follower.stalled_s, is_responding))
+            self._member.trace(MemberStalled(node_id, follower.stalled_s, is_responding))
         elif follower.stalled_s < STALL_S <= before_s:
-            self._local.trace(MemberRecovered(node_id, before_s))
+            self._member.trace(MemberRecovered(node_id, before_s))
         if not is_responding:
             follower.round_trips_s.clear()
         elif known["round_trip_s"] is not None:
@@ -155,7 +155,7 @@ class MemberProgress:
     def status(self, node_id: NodeId) -> FollowerTimes:
         """Return a follower's status fields. The values are None unless this server leads."""
         follower = self._followers.get(node_id)
-        if follower is None or self._local.raft.role is not Role.LEADER:
+        if follower is None or self._member.raft.role is not Role.LEADER:
             return {"stalled_s": None, "round_trip_ms": None}
         samples = follower.round_trips_s
         return {
@@ -165,7 +165,7 @@ class MemberProgress:
 
     def probe(self, now: float) -> int:
         """Append an empty entry and return its index. Errors of `Raft.propose` propagate."""
-        batch = self._local.raft.propose([Group(Kind.TICK, 1, b"")], now, FLAG_UNSETTLED)
+        batch = self._member.raft.propose([Group(Kind.TICK, 1, b"")], now, FLAG_UNSETTLED)
         self._probe = _Probe(batch.last_index, now)
         return batch.last_index
 
@@ -174,12 +174,12 @@ class MemberProgress:
 
         Replication takes time, so the caller polls until enough members have confirmed.
         """
-        raft = self._local.raft
+        raft = self._member.raft
         if now - self._probe.at > STALL_S or self._probe.index < raft.configuration.index:
             try:
                 self.probe(now)
             except (Overloaded, Unavailable):
                 return set()
         stored = {i: known["match_index"] for i, known in raft.status()["progress"].items()}
-        stored[self._local.node_id] = raft.durable_index
+        stored[self._member.node_id] = raft.durable_index
         return {node_id for node_id, index in stored.items() if index >= self._probe.index}

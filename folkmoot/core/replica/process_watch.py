@@ -34,7 +34,7 @@ class ProcessWatch:
     """
 
     def __init__(self, local: LocalMember, outstanding: OutstandingCommands) -> None:
-        self._local = local
+        self._member = local
         self._outstanding = outstanding
         self.running: Callable[[Iterable[bytes]], set[bytes] | None] = lambda _: None
         """Takes the hashes of sessions' secrets, and returns those whose client processes still
@@ -51,7 +51,7 @@ class ProcessWatch:
         cluster, losing this host would leave the session's locks held forever. Raises Unavailable
         if the session qualifies but the required feature level is not active yet.
         """
-        node_id, configuration = self._local.node_id, self._local.raft.configuration
+        node_id, configuration = self._member.node_id, self._member.raft.configuration
         if configuration.members.keys() != {node_id} or not self.running([secret_hash]):
             return 0
         if level_of(configuration.levels, PROGRAM) < PROCESS_LEVEL:
@@ -60,7 +60,7 @@ class ProcessWatch:
 
     def turn(self, now: float) -> None:
         """Queue an exit report for each session whose process has released its file lock."""
-        local, sessions = self._local, self._local.multiplexer.sessions.witnessed.values()
+        local, sessions = self._member, self._member.multiplexer.sessions.witnessed.values()
         if now < self.due_at < math.inf:
             return
         own = [one for one in sessions if one.witness == local.node_id]

@@ -437,12 +437,12 @@ class Replica:
         elif frame_type == FINISH_UPGRADE:
             self.upgrade.requested(now, decode_finish_upgrade(body))
         elif frame_type == DIGESTS:
-            self.comparison.heard(sender, *decode_digests(body))
+            self.comparison.on_received(sender, *decode_digests(body))
         elif frame_type == VERSION_DIGESTS:
             self.comparison.heard_older(sender, *decode_digests(body))
             self.storage_tasks.hold_compaction()
         elif is_snapshot(frame_type):
-            self.snapshots.heard(sender, frame_type, body, now)
+            self.snapshots.on_received(sender, frame_type, body, now)
         else:
             raise RemoteProtocolError(f"frame type {frame_type} is unknown in the peer protocol")
         self.timer.request()
@@ -453,7 +453,7 @@ class Replica:
         `announced` holds the details of the member's WELCOME, including its state machines.
         """
         self.peer_handshake.regained(node_id, announced)
-        self.member_types.heard(node_id, announced.get("types", {}), announced.get("calls"))
+        self.member_types.on_received(node_id, announced.get("types", {}), announced.get("calls"))
         self.comparison.peer_up(node_id, announced.get("types", {}))
         self.router.peer_up(node_id)
         self.space.cluster.peer_up(node_id, level_of(announced.get("types", {}), PROGRAM))

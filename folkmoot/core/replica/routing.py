@@ -108,7 +108,7 @@ class Router:
         """
         self.config = local.config
         self.raft = local.raft
-        self._local = local
+        self._member = local
         self._space = space
         self._is_unsettled = is_unsettled
         self.outstanding = outstanding
@@ -166,17 +166,17 @@ class Router:
 
     def deadline(self, now: float) -> float:
         """Return when a leader must next propose a session expiry or a TICK, even without input."""
-        return self._expiry.deadline(self._local.multiplexer, now)
+        return self._expiry.deadline(self._member.multiplexer, now)
 
     @property
     def is_ending_sessions(self) -> bool:
         """Whether a session expiry or a TICK that this leader proposed is still unapplied."""
-        return self._expiry.is_in_flight(self._local.multiplexer)
+        return self._expiry.is_in_flight(self._member.multiplexer)
 
     @property
     def is_deadline_in_log(self) -> bool:
         """Whether an unapplied entry will trigger the state machines' earliest deadline."""
-        return self._expiry.is_left_to_log(self._local.multiplexer)
+        return self._expiry.is_left_to_log(self._member.multiplexer)
 
     def keep_alive(self, session_id: int) -> None:
         """Decide whether a session's new keep-alive must be proposed immediately.
@@ -184,7 +184,7 @@ class Router:
         It must if the session is unknown here, or has a timeout shorter than
         KEEP_ALIVE_DELAY_DIVISOR heartbeats. Otherwise it waits for the next batch or heartbeat.
         """
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         heartbeat_ms = 1000 * self.config.raft.heartbeat_s
         if session is None or session.timeout_ms < KEEP_ALIVE_DELAY_DIVISOR * heartbeat_ms:
             self._has_urgent_keep_alive = True
@@ -245,7 +245,7 @@ class Router:
         groups: list[Group] = []
         if self.dead_origins:
             dead = [
-                one for one in self._local.multiplexer.sessions if one.origin in self.dead_origins
+                one for one in self._member.multiplexer.sessions if one.origin in self.dead_origins
             ]
             groups += [
                 encode_close(one.id)
@@ -280,11 +280,11 @@ class Router:
             groups.extend(commands)
         due: list[Group] = []
         if is_maintenance:
-            due = self._expiry.due(self._local.multiplexer, now, has_entries=bool(groups))
+            due = self._expiry.due(self._member.multiplexer, now, has_entries=bool(groups))
             groups.extend(due)
         if groups:
-            if self.boot_id and self._local.multiplexer.sessions.leases.by_number:
-                groups[:0] = self._expiry.anchor(self._local.multiplexer, now, self.boot_id)
+            if self.boot_id and self._member.multiplexer.sessions.leases.by_number:
+                groups[:0] = self._expiry.anchor(self._member.multiplexer, now, self.boot_id)
             self._propose(groups, now)
         if due:
             self._expiry.proposed()
@@ -292,7 +292,7 @@ class Router:
     def _filtered(self, group: Group, shortage: Shortage) -> Group:
         if group.kind != Kind.COMMANDS:
             return group
-        return sift_late(group, shortage, self._local.multiplexer)
+        return sift_late(group, shortage, self._member.multiplexer)
 
     def _in_order(self, group: Group) -> bool:
         """Return whether a group may be proposed now, and if so advance its session's sequence.
@@ -313,7 +313,7 @@ class Router:
             # Also check the session's applied sequence number, which can be ahead of
             # `_next_sequence`. That record is cleared when commands are deferred during apply, but
             # later copies of those commands may already have been in the log, and been applied.
-            session = self._local.multiplexer.sessions.get(session_id)
+            session = self._member.multiplexer.sessions.get(session_id)
             expected = max(expected, 1 if session is None else session.sequence + 1)
         end = first + group.count
         if first > expected or (end <= expected and self._is_in_flight(session_id, end - 1)):
@@ -324,7 +324,7 @@ class Router:
 
     def _is_in_flight(self, session_id: int, sequence: int) -> bool:
         """Whether a command that was proposed in this term is still to be applied here."""
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         return session is not None and session.sequence < sequence
 
     def _propose(self, groups: list[Group], now: float) -> None:

@@ -45,7 +45,7 @@ class SpaceMonitor:
         free_memory: Callable[[], int | None],
         post: Post,
     ) -> None:
-        self._local = local
+        self._member = local
         self._storage = storage
         self._timer = timer
         self._free_memory = free_memory
@@ -71,12 +71,12 @@ class SpaceMonitor:
         return (
             self._refused_bytes > 0
             and self.disk.is_full
-            and self._local.raft.role is not Role.LEADER
+            and self._member.raft.role is not Role.LEADER
         )
 
     def measure(self, now: float) -> None:
         """Update the disk and memory budgets, and send a space report to the other members."""
-        local, disk = self._local, self.disk
+        local, disk = self._member, self.disk
         raft, state = local.raft, local.multiplexer
         events = disk.observe(
             self._storage.usage(),
@@ -99,7 +99,7 @@ class SpaceMonitor:
 
         Only cached entries are counted, so they must be unapplied: those are always in the cache.
         """
-        log, size_bytes = self._local.raft.log, 0
+        log, size_bytes = self._member.raft.log, 0
         batch = log.get(max(index, log.start_index) + 1)
         while batch is not None:
             size_bytes += len(batch.data) + _RECORD_BYTES
@@ -114,11 +114,11 @@ class SpaceMonitor:
         cost_bytes = self.memory.entry_bytes * (append.batches[-1].last_index - append.prev_index)
         for batch in append.batches:
             cost_bytes += len(batch.data) + _RECORD_BYTES
-        follows_log = append.prev_index == self._local.raft.state.log.last_index
+        follows_log = append.prev_index == self._member.raft.state.log.last_index
         if follows_log and cost_bytes <= self._unmeasured_bytes and not self._refused_bytes:
             self._unmeasured_bytes -= cost_bytes
             return append
-        if append.prev_index > self._local.raft.last_index:
+        if append.prev_index > self._member.raft.last_index:
             return append  # Raft rejects it, and tells the leader where to continue
         self.measure(now)
         self._timer.request()
@@ -133,7 +133,7 @@ class SpaceMonitor:
 
     def _count_fitting(self, append: Append, now: float) -> int:
         """Return how many of the append's leading batches are already stored or fit on disk."""
-        raft, disk = self._local.raft, self.disk
+        raft, disk = self._member.raft, self.disk
         new = [one for one in append.batches if not raft.has_entry(one.first_index, one.term)]
         if new and new[0].first_index <= raft.last_index:
             # The append overwrites conflicting entries, which compaction could never free. It may
@@ -149,7 +149,7 @@ class SpaceMonitor:
     def _set_refused(self, size_bytes: int, now: float) -> None:
         was_refusing, self._refused_bytes = bool(self._refused_bytes), size_bytes
         if was_refusing != bool(size_bytes):
-            self._local.trace(DiskFull(not was_refusing, self.disk.free_bytes or 0))
+            self._member.trace(DiskFull(not was_refusing, self.disk.free_bytes or 0))
             self.measure_at = now
 
     def admit_proposal(
@@ -181,7 +181,7 @@ class SpaceMonitor:
 
     def status(self) -> SpaceStatus:
         """Return the disk and memory figures for the status report."""
-        shortage = self.cluster.shortage(self._local.clock())
+        shortage = self.cluster.shortage(self._member.clock())
         return {
             "cluster_shortage": shortage.supply.name.lower() if shortage else None,
             "free_bytes": self.disk.free_bytes,

@@ -103,7 +103,7 @@ class _ClientLink:
             self.owner.wake()
 
     def on_room(self) -> None:
-        self.owner.replica.clients.answers.has_room(self.connection)
+        self.owner.replica.clients.answers.resume_output(self.connection)
         self.owner.wake()
 
     def on_closed(self, link: Link, reason: str) -> None:

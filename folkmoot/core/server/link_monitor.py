@@ -109,7 +109,7 @@ class LinkMonitor:
         """Record that a new connection has become the link, and carries a HELLO."""
         self.state, self.due_at = LinkState.GREETING, now + self.step_timeout_s
 
-    def heard(self, now: float, *, can_probe: bool = True) -> None:
+    def on_received(self, now: float, *, can_probe: bool = True) -> None:
         """Record that a WELCOME or a RECEIPT has arrived, which shows that the link works.
 
         `can_probe` is False for a member that sends no receipts. Its link then counts as working

@@ -20,10 +20,10 @@ class MemberLoop:
     """
 
     def __init__(
-        self, replica: Replica, housekeeper: StorageJobRunner, receive: Callable[[float], None]
+        self, replica: Replica, job_runner: StorageJobRunner, receive: Callable[[float], None]
     ) -> None:
         """`receive(now)` passes the frames that other members have sent to the replica."""
-        self.replica, self._housekeeper, self._receive = replica, housekeeper, receive
+        self.replica, self._job_runner, self._receive = replica, job_runner, receive
         self.synced: int | None = None
         """The number of the last write that became durable since the previous turn, or None."""
         self.link_changes: list[tuple[NodeId, Mapping[str, Any] | None]] = []
@@ -41,8 +41,8 @@ class MemberLoop:
         if self.synced is not None:
             number, self.synced = self.synced, None
             replica.durable(number, now)
-        if self._housekeeper.done:
-            self._housekeeper.take_done()
+        if self._job_runner.done:
+            self._job_runner.take_done()
             replica.timer.request()
         while self.link_changes:
             node_id, greeting = self.link_changes.pop(0)
@@ -75,8 +75,8 @@ class MemberLoop:
     def awaits_upkeep(self) -> bool:
         """Return whether the server's startup or shutdown must still wait for a compaction."""
         if not self.replica.compacting.is_finishing:
-            self._housekeeper.is_hurried = False
-        return self._housekeeper.is_hurried
+            self._job_runner.is_hurried = False
+        return self._job_runner.is_hurried
 
     @property
     def _finishes_upkeep(self) -> bool:
@@ -90,7 +90,7 @@ class MemberLoop:
     def _begin_upkeep(self) -> None:
         self.replica.compacting.finish_due()
         self.replica.timer.request()
-        self._housekeeper.is_hurried = True
+        self._job_runner.is_hurried = True
 
     def may_stop(self, now: float) -> bool:
         """Return whether a requested stop can proceed.

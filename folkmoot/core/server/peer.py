@@ -22,7 +22,7 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
@@ -210,7 +210,7 @@ class PeerLink:
             self.cause = ""
             self._absence.record_success(now)
             self._wakeup.set()
-        self.monitor.heard(now, can_probe=self.sends_receipts)
+        self.monitor.on_received(now, can_probe=self.sends_receipts)
 
     def greet(self) -> None:
         """Send HELLO, if there is a connection whose handshake is not complete.
@@ -271,7 +271,7 @@ class PeerLink:
 
     async def keep(self) -> None:
         """Maintain a working link until `scope` is cancelled."""
-        shelter_task()
+        protect_task()
         monitor = self.monitor
         with self.scope:
             async with anyio.create_task_group() as tasks:
@@ -296,7 +296,7 @@ class PeerLink:
                 dial.scope.cancel()
 
     async def _dial(self, dial: _Dial) -> None:
-        shelter_task()
+        protect_task()
         why = f"{dial.address} does not answer"
         dial.scope.deadline = anyio.current_time() + self.monitor.step_timeout_s
         try:

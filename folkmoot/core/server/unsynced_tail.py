@@ -72,7 +72,7 @@ class UnsyncedTail:
         `has_receipt(link)` returns whether that link's client holds a receipt. `raise_receipts`
         extends all receipts to a log index. `sync` makes the log durable before it returns.
         """
-        self._replica, self._local, self._store = replica, replica.local, store
+        self._replica, self._member, self._store = replica, replica.local, store
         self._has_receipt, self._raise_receipts, self._sync = has_receipt, raise_receipts, sync
         self._has_built_in_lock = is_built_in(replica.multiplexer.directory.types.machines[_LOCK])
         self._covered: set[int] = set()
@@ -99,7 +99,7 @@ class UnsyncedTail:
         waiting += writes
         if all(map(self._changes_only_locks, writes)):
             batch = waiting[0].batches[0]
-            if batch.first_index > self._local.multiplexer.index + 1:
+            if batch.first_index > self._member.multiplexer.index + 1:
                 return [], True
             if self._fits(batch) and (not has_waited or self._changes_only_locks(waiting[0])):
                 return [waiting.pop(0)], False
@@ -122,12 +122,12 @@ class UnsyncedTail:
         Such effects can reach beyond locks, so they must be durable before any reply is sent.
         """
         self._covered.difference_update(one.session_id for one in applied.ended)
-        if self._local.multiplexer.index > self._store.durable_index:
+        if self._member.multiplexer.index > self._store.durable_index:
             self._sync()
 
     def _fits(self, batch: Batch) -> bool:
         """Return whether the next batch to be applied may join the unsynced tail."""
-        state, durable_index = self._local.multiplexer, self._store.durable_index
+        state, durable_index = self._member.multiplexer, self._store.durable_index
         if durable_index == state.index:
             self._began_ms = batch.log_time
         due_ms = state.next_deadline()
@@ -148,8 +148,8 @@ class UnsyncedTail:
                 return False
         return (
             has_commands
-            and len(self._local.raft.configuration.members) == 1
-            and level_of(self._local.multiplexer.levels, PROGRAM) >= TAIL_LEVEL
+            and len(self._member.raft.configuration.members) == 1
+            and level_of(self._member.multiplexer.levels, PROGRAM) >= TAIL_LEVEL
         )
 
     def _are_lock_commands(self, group: Group) -> bool:
@@ -164,7 +164,7 @@ class UnsyncedTail:
         reference, name, args = operation[:3]
         if (reference != DIRECTORY and name not in _LOCK_COMMANDS) or acts_for_lease(operation):
             return False
-        directory = self._local.multiplexer.directory
+        directory = self._member.multiplexer.directory
         if type(reference) is list:
             if reference[1] != _LOCK or reference[3].get(_DELAY):
                 return False
@@ -183,7 +183,7 @@ class UnsyncedTail:
             and resource.type_name == _LOCK
             and resource.fault is None
             and not resource.machine.folkmoot_config()[_DELAY]
-            and resource.machine.stays_until <= self._local.multiplexer.index
+            and resource.machine.stays_until <= self._member.multiplexer.index
             and all(map(self._is_covered, resource.sessions - self._covered))
         )
 

@@ -122,7 +122,7 @@ class Connector:
         """Whether WELCOME has arrived, but the session cannot open until the client has checked
         that its other configured addresses belong to the same cluster.
         """
-        self.doubt = Doubt()
+        self.failure_detector = Doubt()
         self.outage = Outage()
         self.effects = SessionEffects()
         """The pending effects, shared with `SessionClient`."""
@@ -214,9 +214,9 @@ class Connector:
         """
         assert self.current is not None, "LEADER without a connection"
         self.addresses.update_leader(self.current, now, *fields)
-        self.doubt.leader_changed(now)
+        self.failure_detector.leader_changed(now)
         if self.current.leader_id == 0 and not self.is_waiting:
-            self.doubt.test_now(now)
+            self.failure_detector.test_now(now)
 
     def update_members(self, now: float, fields: list[Any]) -> None:
         """Handle a MEMBERS frame, in which the current server advertises the other members."""
@@ -279,12 +279,12 @@ class Connector:
 
         `is_pending` is true if further responses are outstanding.
         """
-        if self.doubt.is_test_sent:
-            if self.doubt.is_unresponsive:
+        if self.failure_detector.is_test_sent:
+            if self.failure_detector.is_unresponsive:
                 self._end_search(now)
                 self._spread_handshake(now)  # clients that still lack a server go first
-            self.doubt.answered_late(now)
-        self.doubt.record_progress(now, is_pending=is_pending)
+            self.failure_detector.answered_late(now)
+        self.failure_detector.record_progress(now, is_pending=is_pending)
 
     def ready(self, now: float) -> None:
         """Record that the session was opened or resumed on the current connection."""
@@ -294,7 +294,7 @@ class Connector:
         self.addresses.ready(self.current, now)
         self.refusal.reset()
         self.renewal.in_use = self.current.credential
-        self.doubt.set_limit(self.addresses.response_timeout_s)
+        self.failure_detector.set_limit(self.addresses.response_timeout_s)
         self._spread_handshake(now)
         self._drop_useless_standby(now)
 
@@ -308,7 +308,7 @@ class Connector:
         for trial in tuple(self.trials.values()):
             if now >= trial.trial_until:
                 self._on_trial_timeout(trial, now)
-        if now >= self.doubt.due_at:
+        if now >= self.failure_detector.due_at:
             self._on_overdue(now)
         if now >= self._attempt_at(may_move=may_move):
             self._attempt(now, may_move=may_move)
@@ -318,7 +318,7 @@ class Connector:
             self._open_standby(now)
         if now >= self._renewal_at(may_move=may_move):
             self._poll_credential(now)
-        if is_bound and not self.doubt.is_unresponsive:
+        if is_bound and not self.failure_detector.is_unresponsive:
             if self.outage.since is not None:
                 self._end_outage(now)
         else:
@@ -332,7 +332,7 @@ class Connector:
         due = min(due, self._renewal_at(may_move=may_move), self.refusal.due_at)
         for trial in self.trials.values():
             due = min(due, trial.trial_until)
-        return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
+        return min(due, self.failure_detector.due_at, self.outage.due_at, self._standby_at)
 
     def stop(self, reason: str) -> None:
         """Close all connections and cancel all attempts."""
@@ -426,7 +426,7 @@ class Connector:
         current = self.current
         if self.trials or self.refusal.error is not None:
             return NEVER
-        if current is None or self.doubt.is_unresponsive:
+        if current is None or self.failure_detector.is_unresponsive:
             return self.addresses.next_at
         may_check = self.is_waiting or current.ready_at is not None
         check_at = self.addresses.cluster.next_round.at if may_check else NEVER
@@ -438,7 +438,7 @@ class Connector:
     def _parallel_at(self) -> float:
         """When to start a connection attempt in parallel with those in progress, or NEVER."""
         is_dialing = self.current is not None and not self.current.is_connected
-        is_searching = bool(self.trials) if self.doubt.is_unresponsive else is_dialing
+        is_searching = bool(self.trials) if self.failure_detector.is_unresponsive else is_dialing
         if is_searching and self._stagger_at < self._session.urgent_until:
             return self._stagger_at
         return NEVER
@@ -458,7 +458,7 @@ class Connector:
     def _is_settled(self) -> bool:
         """Whether the session is on a responsive server, and no trial connection is in progress."""
         is_served = self.current is not None and self.current.ready_at is not None
-        return is_served and not self.trials and not self.doubt.is_unresponsive
+        return is_served and not self.trials and not self.failure_detector.is_unresponsive
 
     @property
     def _standby_at(self) -> float:
@@ -489,9 +489,9 @@ class Connector:
     def _attempt(self, now: float, *, may_move: bool) -> None:
         """Start the attempt that is due."""
         current, addresses = self.current, self.addresses
-        if self.doubt.is_unresponsive and self.standby.node_id:
+        if self.failure_detector.is_unresponsive and self.standby.node_id:
             self._try_standby(now)
-        elif current is None or self.doubt.is_unresponsive:
+        elif current is None or self.failure_detector.is_unresponsive:
             self._dial(addresses.next(), now)
         elif now < addresses.cluster.next_round.at:
             self._try_leader(current, now)
@@ -566,8 +566,10 @@ class Connector:
         assert self.current is not None, "a step without a connection"
         addresses = self.addresses
         least_s = addresses.response_timeout_s if self.is_welcomed else 0.0
-        self.doubt.set_limit(max(addresses.step_timeout_s, least_s, self.current.expected_s))
-        self.doubt.record_progress(now, is_pending=True)
+        self.failure_detector.set_limit(
+            max(addresses.step_timeout_s, least_s, self.current.expected_s)
+        )
+        self.failure_detector.record_progress(now, is_pending=True)
 
     def _on_overdue(self, now: float) -> None:
         """Handle an overdue response from the current server.
@@ -578,9 +580,9 @@ class Connector:
         """
         current = self.current
         assert current is not None, "doubts without a connection"
-        if current.leader_id and self.doubt.extend(now, self._session.at_risk_at):
+        if current.leader_id and self.failure_detector.extend(now, self._session.at_risk_at):
             return
-        if self.doubt.ask(now):
+        if self.failure_detector.ask(now):
             # If the connection does not carry the session yet, its pending step, such as the
             # session request, serves as the test.
             if current.ready_at is not None:
@@ -629,7 +631,9 @@ class Connector:
         assert current is not None, "a trial without a present connection"
         why = "it leads" if trial.expected_leader else f"{current.address} does not serve"
         why = "the credential was renewed" if trial.renewed else why
-        is_healthy = self._session.bound_id and not (self.doubt.is_test_sent or trial.renewed)
+        is_healthy = self._session.bound_id and not (
+            self.failure_detector.is_test_sent or trial.renewed
+        )
         if is_healthy and "detach" in current.limits and self._lacks_standby(current):
             detach = encode(FrameType.DETACH, self._session.bound_id)
             self.effects.send.append((current.number, detach))
@@ -650,7 +654,7 @@ class Connector:
         cluster = self.addresses.cluster
         self.is_waiting = bool(cluster.seen_id and not cluster.is_checked and cluster.to_check)
         if self.is_waiting:
-            self.doubt.record_progress(now, is_pending=False)
+            self.failure_detector.record_progress(now, is_pending=False)
             return
         try:
             self._session.begin(now)
@@ -663,7 +667,7 @@ class Connector:
         self.number = 0 if peer is None else peer.number
         self.trials.pop(self.number, None)
         self._cancel_trials("another server was chosen")
-        self.doubt.record_progress(0.0, is_pending=False)
+        self.failure_detector.record_progress(0.0, is_pending=False)
 
     def _cancel_trials(self, reason: str) -> None:
         for trial in self.trials.values():

@@ -65,10 +65,10 @@ class NeedsLoop(BaseException):
 
 def is_idle(core: SessionClient) -> bool:
     """Return whether the session is connected, and has nothing queued or unanswered."""
-    pipeline, reads, doubt = core.pipeline, core.reads, core.connector.doubt
+    pipeline, reads, failure_detector = core.pipeline, core.reads, core.connector.failure_detector
     is_busy = pipeline.outbox or pipeline.in_flight or reads.queued or reads.in_flight
-    is_waiting = core.signs.is_waiting or core.admin.waiting or core.admin.in_flight
-    is_held_up = doubt.is_test_sent or pipeline.paused_until is not None
+    is_waiting = core.heartbeats.is_waiting or core.admin.waiting or core.admin.in_flight
+    is_held_up = failure_detector.is_test_sent or pipeline.paused_until is not None
     is_served = core.bound and core.state is ConnectionState.CONNECTED
     return is_served and not (is_busy or is_waiting or is_held_up)
 
@@ -99,16 +99,18 @@ class SessionLoan:
         core.traffic.saw(seen_index)
         core.reads.skip(reads)
         if commands:
-            pipeline, signs = core.pipeline, core.signs
+            pipeline, heartbeats = core.pipeline, core.heartbeats
             core.traffic.closes += closes
             pipeline.issued += commands
             pipeline.low_water = pipeline.last_sequence = pipeline.sent_sequence = (
                 self.sequence + commands
             )
-            signs.sent()
-            signs.acknowledged(signs.alive_at)  # the borrower has kept `alive_at` up to date
-            signs.received_results(commands, size_bytes)
-            if signs.due_at < core.due_at:
+            heartbeats.sent()
+            heartbeats.acknowledged(
+                heartbeats.alive_at
+            )  # the borrower has kept `alive_at` up to date
+            heartbeats.received_results(commands, size_bytes)
+            if heartbeats.due_at < core.due_at:
                 core.reschedule()
 
 
@@ -237,8 +239,8 @@ class LentCommand(LentRequest):
             target.known = False  # so that dropping it does not close it again
         core.traffic.closes += len(closes)
         core.pipeline.adopt([operation, *closes], self._loan.session_id, sent_at)
-        core.signs.sent()
-        core.connector.doubt.expect_response(sent_at)
+        core.heartbeats.sent()
+        core.connector.failure_detector.expect_response(sent_at)
 
 
 class LentRead(LentRequest):
@@ -297,7 +299,7 @@ class LentRead(LentRequest):
         frames = core.traffic.take_reads()
         assert len(frames) == 1, f"an idle session built {len(frames)} frames for one read"
         reads.queued, core.pipeline.outbox = queued, outbox
-        core.connector.doubt.expect_response(sent_at)
+        core.connector.failure_detector.expect_response(sent_at)
 
 
 def _learning_codec(target: Target, record: object, index: int) -> Change | None:

@@ -12,7 +12,7 @@ collects the resulting `SessionEffects`:
       -> effects(now)                          frames, connections, results, notices
 
 `SessionClient` delegates server selection to `connector`, heartbeats and the local deadline to
-`signs`, commands, reads and events to `traffic`, and admin requests to `admin`.
+`heartbeats`, commands, reads and events to `traffic`, and admin requests to `admin`.
 
 A session is opened once, and resumed on each new connection. Unanswered commands are then resent
 with their original sequence numbers, and the cluster applies each at most once (Raft dissertation,
@@ -118,8 +118,8 @@ class SessionClient:
         self.targets = self.traffic.targets
         self.admin = AdminRequests()
         self._cancellations = Cancellations(self.pipeline)
-        self.signs = SignsOfLife(config.drift_margin, config.limits)
-        self._sender = Sender(self.connector, self.traffic, self.signs)
+        self.heartbeats = SignsOfLife(config.drift_margin, config.limits)
+        self._sender = Sender(self.connector, self.traffic, self.heartbeats)
         self._new_secret = new_secret
         self._effects = self.connector.effects
         self._running = self._closing = self._hurried = self._is_holding = False
@@ -197,8 +197,8 @@ class SessionClient:
         self._pace()
 
     def _pace(self) -> None:
-        self.signs.pace(self.connector.addresses.keep_alive_s if self._is_holding else NEVER)
-        if self.bound and self.signs.due_at < self.due_at:
+        self.heartbeats.pace(self.connector.addresses.keep_alive_s if self._is_holding else NEVER)
+        if self.bound and self.heartbeats.due_at < self.due_at:
             self.reschedule()
 
     def record_stall(self, now: float, stall_s: float) -> None:
@@ -296,7 +296,7 @@ class SessionClient:
                     fields = decode(frame_type, body)
                     handler(now, fields)
                     if frame_type == RESULTS:
-                        self.signs.received_results(len(fields[2]), len(body))
+                        self.heartbeats.received_results(len(fields[2]), len(body))
                     elif frame_type == KEPT and flags:
                         self._on_fleet_size(1 << flags, now)
                 elif number in connector.trials:
@@ -329,8 +329,8 @@ class SessionClient:
         This stops once heartbeats are overdue, since a server without a quorum may also have much
         data to send.
         """
-        if not self.signs.is_overdue(now):
-            self.connector.doubt.postpone(now)
+        if not self.heartbeats.is_overdue(now):
+            self.connector.failure_detector.postpone(now)
 
     def tick(self, now: float) -> None:
         """Run the timers that are due."""
@@ -344,7 +344,7 @@ class SessionClient:
         # A session that is CONNECTED but not bound is moving to a working server.
         if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
-        if self.state is ConnectionState.CONNECTED and now >= self.signs.at_risk_at:
+        if self.state is ConnectionState.CONNECTED and now >= self.heartbeats.at_risk_at:
             self.suspend("heartbeats are not acknowledged")
         addresses, refusal = self.connector.addresses, self.connector.refusal
         # A client that has been served waits for a new token in its file, instead of closing.
@@ -378,7 +378,7 @@ class SessionClient:
     @property
     def local_deadline(self) -> float:
         """When the session's grants must be treated as lost, or NEVER if it cannot have any."""
-        return self.signs.local_deadline if self.session.owns else NEVER
+        return self.heartbeats.local_deadline if self.session.owns else NEVER
 
     def deadline(self) -> float:
         """Compute when the next timer is due. `due_at` is never later than this."""
@@ -386,9 +386,9 @@ class SessionClient:
             return NEVER
         due = min(self.local_deadline, self.connector.deadline(may_move=self._may_move))
         if self.bound and not self._closing:
-            due = min(due, self.signs.due_at)
+            due = min(due, self.heartbeats.due_at)
         if self.state is ConnectionState.CONNECTED:
-            due = min(due, self.signs.at_risk_at)
+            due = min(due, self.heartbeats.at_risk_at)
         if self.pipeline.paused_until is not None:
             due = min(due, self.pipeline.paused_until)
         return due
@@ -405,8 +405,8 @@ class SessionClient:
                     number = self.connector.number
                     self._sender.send(self._cancellations.take_frames(self.session.id, number))
                 self._has_ticked, self.due_at = False, self.deadline()
-            elif self.connector.doubt.due_at < self.due_at:
-                self.due_at = self.connector.doubt.due_at
+            elif self.connector.failure_detector.due_at < self.due_at:
+                self.due_at = self.connector.failure_detector.due_at
         else:
             self.due_at = NEVER
         effects = self._effects
@@ -426,7 +426,7 @@ class SessionClient:
         self.knows_leases = "leases" in reported
         self.traffic.pipeline.renew_codec_claims()
         self.traffic.apply_limits(limits, self._effects)
-        self.signs.apply_limits(limits)
+        self.heartbeats.apply_limits(limits)
         self._pace()
 
     def begin(self, now: float) -> None:
@@ -452,15 +452,15 @@ class SessionClient:
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
         event_index, first = (_NO_REPLAY, _NO_REPLAY) if session.doomed else missed
         self._requested_at, self._seen_before = now, self.traffic.seen_index
-        self.signs.resume_sent(now)
+        self.heartbeats.resume_sent(now)
         self._sender.ask(
             now, FrameType.RESUME_SESSION, session.id, session.secret, event_index, first
         )
 
     def _on_leader(self, now: float, fields: list[Any]) -> None:
         self.connector.update_leader(now, fields)
-        if fields[0] and self.signs.is_waiting:  # servers drop keep-alives during an election
-            self.signs.send_by(now)
+        if fields[0] and self.heartbeats.is_waiting:  # servers drop keep-alives during an election
+            self.heartbeats.send_by(now)
 
     def _on_refused(self, now: float, fields: list[Any]) -> None:
         error = from_wire(*fields)
@@ -495,7 +495,7 @@ class SessionClient:
     def left(self) -> None:
         """Handle the end of the current connection: requeue reads, and fail sent admin requests."""
         self.bound, self._resumed_on = False, 0
-        self.signs.forget()
+        self.heartbeats.forget()
         self.pipeline.left()
         self.reads.repeat()
         self._effects.admin.extend(self.admin.lost())
@@ -523,14 +523,18 @@ class SessionClient:
         reported = {} if current is None else current.limits
         self.pipeline.bound(now - self._requested_at, takes_probes="probes" in reported)
         self.traffic.saw(index)
-        self.signs.can_time_out = timeout_ms != NO_TIMEOUT_MS
-        timeout_s = timeout_ms / 1000 if self.signs.can_time_out else self.config.session_timeout_s
+        self.heartbeats.can_time_out = timeout_ms != NO_TIMEOUT_MS
+        timeout_s = (
+            timeout_ms / 1000 if self.heartbeats.can_time_out else self.config.session_timeout_s
+        )
         if session.id == 0:
             session.id = session_id
             requested_at = now if session.requested_at is None else session.requested_at
-            self.signs.begin(timeout_s, requested_at)
+            self.heartbeats.begin(timeout_s, requested_at)
         else:
-            self.signs.resume(timeout_s, now, is_heartbeat=bool(reported.get("resuming_is_a_sign")))
+            self.heartbeats.resume(
+                timeout_s, now, is_heartbeat=bool(reported.get("resuming_is_a_sign"))
+            )
             self.pipeline.resume()
         self._on_quorum_response(now)
         if self._closing:
@@ -576,7 +580,7 @@ class SessionClient:
 
     def _new_session(self) -> None:
         self.session = ClientSession(self._new_secret())
-        self.signs.forget()
+        self.heartbeats.forget()
         self._refusals = 0
 
     def _doom(self, cause: str, now: float) -> None:
@@ -602,8 +606,8 @@ class SessionClient:
         Either this process stalled, or no server served it. The servers cannot tell these apart.
         """
         session, (stall_ended_at, stall_s) = self.session, self._last_stall
-        what, lasted_s = UNSERVED, now - self.signs.alive_at
-        if stall_ended_at > self.signs.alive_at:
+        what, lasted_s = UNSERVED, now - self.heartbeats.alive_at
+        if stall_ended_at > self.heartbeats.alive_at:
             what, lasted_s = STOOD_STILL, stall_s
         lasted_ms = max(round(1000 * lasted_s), 0)
         arguments = (session.id, session.secret, what, lasted_ms, cause)
@@ -613,8 +617,8 @@ class SessionClient:
         """Enter CONNECTED if the session is on a responsive server and was renewed recently."""
         session = self.session
         connected = self.state is ConnectionState.CONNECTED
-        is_served = self.bound and not self.connector.doubt.is_unresponsive
-        if is_served and not connected and now < self.signs.at_risk_at:
+        is_served = self.bound and not self.connector.failure_detector.is_unresponsive
+        if is_served and not connected and now < self.heartbeats.at_risk_at:
             session.announced = True
             cause = f"session {session.id} at {self.connector.address}"
             self._change(ConnectionState.CONNECTED, cause)
@@ -626,7 +630,7 @@ class SessionClient:
 
     def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
-        return self.signs.freshness(now)
+        return self.heartbeats.freshness(now)
 
     @property
     def bound_id(self) -> int:
@@ -643,7 +647,7 @@ class SessionClient:
         """When two thirds of the session timeout will have passed without a renewal. The last third
         is reserved for finding another server.
         """
-        return self.signs.at_risk_at
+        return self.heartbeats.at_risk_at
 
     @property
     def urgent_until(self) -> float:
@@ -652,9 +656,9 @@ class SessionClient:
         That is one session timeout after an idle session's next keep-alive was due. Without a
         session that can time out, there are no parallel attempts.
         """
-        signs = self.signs
-        is_timed = self.session.id and signs.can_time_out
-        return signs.alive_at + signs.timeout_s * 4 / 3 if is_timed else -NEVER
+        heartbeats = self.heartbeats
+        is_timed = self.session.id and heartbeats.can_time_out
+        return heartbeats.alive_at + heartbeats.timeout_s * 4 / 3 if is_timed else -NEVER
 
     def _change(self, state: ConnectionState, cause: str, index: int = 0) -> None:
         self.reschedule()
@@ -667,11 +671,11 @@ class SessionClient:
         if self.bound:
             number, index = fields
             self.traffic.saw(index)
-            sent_at = self.signs.kept(number & ~PROBE)
+            sent_at = self.heartbeats.kept(number & ~PROBE)
             if sent_at is not None:
                 latency_s = self.connector.addresses.latency_s = now - sent_at
                 if number & PROBE:
-                    self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.signs.timeout_s))
+                    self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.heartbeats.timeout_s))
             self._on_quorum_response(now)
 
     def _on_fleet_size(self, sessions: int, now: float) -> None:
@@ -690,7 +694,7 @@ class SessionClient:
             self.reschedule()
         sent_at = self.pipeline.answered(now)
         if sent_at is not None:
-            self.signs.acknowledged(sent_at)
+            self.heartbeats.acknowledged(sent_at)
             self.connector.addresses.latency_s = now - sent_at
         self._on_quorum_response(now)
         if gone is not None:
@@ -706,29 +710,29 @@ class SessionClient:
             reason = f"refused what was sent again: {message}"
             self.connector.drop(self.connector.number, reason, now)
         elif not self._awaits_response:
-            self.connector.doubt.settled()
+            self.connector.failure_detector.settled()
 
     def _on_read_results(self, now: float, fields: list[Any]) -> None:
         is_confirmed = self.traffic.read_results(fields, self._effects)
         if fields[0] == QUESTION:
             is_confirmed = not fields[3]
-        elif self.signs.is_overdue(now):
+        elif self.heartbeats.is_overdue(now):
             # This may be the tail of a long response from a server that has since lost its quorum.
             is_confirmed = False
         if is_confirmed:
             self._on_quorum_response(now)
         elif not self._awaits_response:
-            self.connector.doubt.settled()
+            self.connector.failure_detector.settled()
 
     @property
     def _awaits_response(self) -> bool:
         """Whether a response from the current server is outstanding."""
-        waits = self.pipeline.in_flight or self.reads.in_flight or self.signs.is_waiting
+        waits = self.pipeline.in_flight or self.reads.in_flight or self.heartbeats.is_waiting
         return bool(waits) or not self.bound
 
     def _on_quorum_response(self, now: float) -> None:
         """Handle a response that shows that the server reaches a quorum."""
-        if self.connector.doubt.is_unresponsive:
+        if self.connector.failure_detector.is_unresponsive:
             self.reschedule()
         self.connector.record_quorum(now, is_pending=self._awaits_response)
         if self.state is not ConnectionState.CONNECTED:
@@ -737,6 +741,6 @@ class SessionClient:
     def _on_events(self, now: float, fields: list[Any]) -> None:
         if self.bound:
             count, size_bytes = self.traffic.take_events(fields[0], self._effects)
-            self.signs.received_events(count, size_bytes)
+            self.heartbeats.received_events(count, size_bytes)
             if count:
                 self._on_data_arriving(now)

@@ -352,10 +352,10 @@ class Sender:
     back are known not to have been applied.
     """
 
-    def __init__(self, connector: Connector, traffic: Traffic, signs: SignsOfLife) -> None:
+    def __init__(self, connector: Connector, traffic: Traffic, heartbeats: SignsOfLife) -> None:
         self._connector = connector
         self._traffic = traffic
-        self._signs = signs
+        self._signs = heartbeats
 
     def send(self, frames: list[bytes]) -> None:
         """Send frames on the current connection."""
@@ -366,17 +366,21 @@ class Sender:
     def ask(self, now: float, frame_type: FrameType, *fields: object) -> None:
         """Send a request, and start the failure detector's timer for its response."""
         self.send([encode(frame_type, *fields)])
-        self._connector.doubt.expect_response(now)
+        self._connector.failure_detector.expect_response(now)
 
     def send_waiting(self, session_id: int, now: float) -> None:
         """Send the queued commands and reads, and a keep-alive if one is due."""
-        traffic, signs, doubt = self._traffic, self._signs, self._connector.doubt
+        traffic, heartbeats, failure_detector = (
+            self._traffic,
+            self._signs,
+            self._connector.failure_detector,
+        )
         pipeline = traffic.pipeline
         if pipeline.sent_sequence < pipeline.last_sequence:
             # The session was just resumed, so the server is known to be responsive.
             self.send(traffic.resend_commands(session_id))
-            doubt.expect_response(now)
-        if pipeline.outbox and not doubt.is_unresponsive:
+            failure_detector.expect_response(now)
+        if pipeline.outbox and not failure_detector.is_unresponsive:
             if pipeline.is_probe_due:
                 pipeline.is_probe_due = False
                 self._send_keep_alive(session_id, now, PROBE)
@@ -389,13 +393,13 @@ class Sender:
                 # no earlier command is in flight: the server may be holding that command back, and
                 # these frames would wait behind it.
                 if is_first_in_line:
-                    signs.sent()
-                doubt.expect_response(now)
-        if now >= signs.due_at:
+                    heartbeats.sent()
+                failure_detector.expect_response(now)
+        if now >= heartbeats.due_at:
             self._send_keep_alive(session_id, now)
-        if traffic.reads.queued and not doubt.is_unresponsive:
+        if traffic.reads.queued and not failure_detector.is_unresponsive:
             self.send(traffic.take_reads())
-            doubt.expect_response(now)
+            failure_detector.expect_response(now)
 
     def _send_keep_alive(self, session_id: int, now: float, flags: int = 0) -> None:
         number = self._signs.number_keep_alive(now) | flags

@@ -173,7 +173,7 @@ class SnapshotSender:
 
     # -- messages from followers -------------------------------------------------------------------
 
-    def heard(self, sender: NodeId, ask: Ask, now: float) -> None:
+    def on_received(self, sender: NodeId, ask: Ask, now: float) -> None:
         """Handle a chunk request. A stale or invalid one is ignored, as a new offer will follow."""
         one = self._transfer_for(sender, ask)
         if one is None:

@@ -71,11 +71,11 @@ class Snapshots:
     def _send(self, node_id: NodeId, message: Any) -> None:
         self._post(node_id, encode_snapshot(message))
 
-    def heard(self, sender: NodeId, frame_type: int, body: bytes, now: float) -> None:
+    def on_received(self, sender: NodeId, frame_type: int, body: bytes, now: float) -> None:
         """Handle a snapshot frame from another member. Raises RemoteProtocolError."""
         message = decode_snapshot(frame_type, body)
         if type(message) is Ask:
-            self.sender.heard(sender, message, now)
+            self.sender.on_received(sender, message, now)
         elif type(message) is Offer:
             self.receiver.offered(sender, message, now)
         elif type(message) is Chunk:

@@ -289,7 +289,7 @@ class GrantQueue:
         if not is_free and timeout_ms == 0:
             return None
         if self.holders or not is_free:
-            self._check_room()
+            self._check_limits()
         context.accept()
         self.last_order = max(context.index, self.last_order + 1)
         call_id = context.folkmoot_attempt
@@ -633,7 +633,7 @@ class GrantQueue:
             parts = self.inherited.setdefault(claim.session, {})
             parts.setdefault(claim.part, {})[claim.token] = claim
 
-    def _check_room(self) -> None:
+    def _check_limits(self) -> None:
         """Raise LimitExceeded if the limit on holders or on waiters has been reached."""
         if len(self.holders) >= HOLDERS_MAX:
             raise LimitExceeded(f"{HOLDERS_MAX} claims hold already: try again later")

@@ -50,7 +50,7 @@ class ListMachine(WatchedMachine):
     ) -> int:
         """Insert values before position `at`, or append if it is None. Returns the new length."""
         size_bytes = sum(map(len, values))
-        self._check_room(len(values), size_bytes)
+        self._check_limits(len(values), size_bytes)
         # Accept even an empty insertion: a command that is not accepted aborts its transaction.
         context.accept()
         if values:
@@ -66,7 +66,7 @@ class ListMachine(WatchedMachine):
         """Set the value at a position."""
         where = self._find(at)
         old = self._values[where]
-        self._check_room(0, len(value) - len(old))
+        self._check_limits(0, len(value) - len(old))
         context.accept()
         self._values[where] = value
         self._size_bytes += len(value) - len(old)
@@ -154,7 +154,7 @@ class ListMachine(WatchedMachine):
         self.tell(context, "removed", [at, value])
         return value
 
-    def _check_room(self, count: int, size_bytes: int) -> None:
+    def _check_limits(self, count: int, size_bytes: int) -> None:
         if len(self._values) + count > LENGTH_MAX or self._size_bytes + size_bytes > BYTES_MAX:
             raise LimitExceeded(
                 f"a list has at most {LENGTH_MAX} values and {BYTES_MAX} bytes: use a map, a queue "

@@ -316,7 +316,7 @@ class MapMachine(HistoryMachine):
         if if_version != ANY:
             self._check_version(context, key, if_version)
         if owner:
-            self._check_room(context, key)
+            self._check_limits(context, key)
         context.accept()
         if self._uses_wall and self._is_expired(context, key):
             self._remove(context, key, "expired")
@@ -854,7 +854,7 @@ class MapMachine(HistoryMachine):
             self._ordinals, self._expiries = sharded(self._ordinals), sharded(self._expiries)
             self._owners = sharded(self._owners)
 
-    def _check_room(self, context: Context, key: str) -> None:
+    def _check_limits(self, context: Context, key: str) -> None:
         """Check that the calling session may become the key's owner.
 
         Raises ConditionFailed if another live session owns the key, and the key is not past a

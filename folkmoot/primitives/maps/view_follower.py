@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.errors import ClosedError, FolkmootError, LimitExceeded, UsageError
@@ -315,7 +315,7 @@ class Follower:
         return index
 
     async def _run(self) -> None:
-        shelter_task()
+        protect_task()
         try:
             await self._watch.read_until_closed(self._update, self._fail)
         except BaseException as error:
@@ -331,7 +331,7 @@ class Follower:
 
         Polling is needed because watches receive no event for such a change.
         """
-        shelter_task()
+        protect_task()
         while not self._is_closed:
             if self._copy.has_new_codec:
                 self._watch.advance()

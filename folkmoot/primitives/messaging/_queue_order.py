@@ -42,8 +42,8 @@ class Item:
     is_free: bool = False
     """Whether the item awaits delivery: it is not delayed, running or dead-lettered."""
     older: Item | None = None
-    younger: Item | None = None
-    """`older` and `younger` link the items that have the same key."""
+    newer: Item | None = None
+    """`older` and `newer` link the items that have the same key."""
     due: int = 0
     """The log time, in ms, from which the item may be delivered.
 
@@ -140,33 +140,33 @@ class QueueOrder:
     def set_delayed(self, item: Item, *, is_delayed: bool) -> None:
         """Record that an item's delay has started or ended."""
         item.is_delayed = is_delayed
-        if item.younger is not None:
-            self._update_held_up(item.younger)
+        if item.newer is not None:
+            self._update_held_up(item.newer)
 
     def enter(self, item: Item) -> None:
         """Link an item into the list for its key, if it has one. Call this before `free`."""
         key = item.key
         if not key:
             return
-        older, younger = self._youngest.get(key), None
+        older, newer = self._youngest.get(key), None
         if older is not None:
             self._behind[key] = self._behind.get(key, 0) + 1
         # Items arrive out of order only while a snapshot is being restored.
         while older is not None and older.order > item.order:
-            older, younger = older.older, older
-        item.older, item.younger = older, younger
-        if younger is None:
+            older, newer = older.older, older
+        item.older, item.newer = older, newer
+        if newer is None:
             self._youngest[key] = item
         else:
-            younger.older = item
-            self._update_held_up(younger)
+            newer.older = item
+            self._update_held_up(newer)
         if older is None:
             self._oldest[key] = item
-            if younger is not None and younger.is_free:
-                self._ready.remove(younger.rank())
+            if newer is not None and newer.is_free:
+                self._ready.remove(newer.rank())
                 self.ready_count -= 1
         else:
-            older.younger = item
+            older.newer = item
 
     def leave(self, item: Item) -> None:
         """Unlink an item, which must not be awaiting delivery, from the list for its key.
@@ -174,24 +174,24 @@ class QueueOrder:
         If the item was the oldest in the list and its successor awaits delivery, the successor
         becomes ready.
         """
-        key, older, younger = item.key, item.older, item.younger
+        key, older, newer = item.key, item.older, item.newer
         if not key:
             return
-        item.older = item.younger = None
+        item.older = item.newer = None
         if (behind := self._behind.pop(key, 0)) > 1:
             self._behind[key] = behind - 1
         if older is not None:
-            older.younger = younger
-        elif younger is not None:
-            self._oldest[key] = younger
-            if younger.is_free:
-                self._ready.add(younger.rank())
+            older.newer = newer
+        elif newer is not None:
+            self._oldest[key] = newer
+            if newer.is_free:
+                self._ready.add(newer.rank())
                 self.ready_count += 1
         else:
             del self._oldest[key]
-        if younger is not None:
-            younger.older = older
-            self._update_held_up(younger)
+        if newer is not None:
+            newer.older = older
+            self._update_held_up(newer)
         elif older is not None:
             self._youngest[key] = older
         else:
@@ -214,8 +214,8 @@ def _unlinking(oldest: Mapping[str, Item]) -> Iterator[None]:
     The links form reference cycles, which a server's garbage collector may never visit.
     """
     for _, item in unordered_items(oldest):
-        while (younger := item.younger) is not None:
-            item.younger = younger.older = None
-            item = younger
+        while (newer := item.newer) is not None:
+            item.newer = newer.older = None
+            item = newer
             yield
         yield

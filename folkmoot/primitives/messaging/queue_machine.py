@@ -273,7 +273,7 @@ class QueueMachine(ConfigurableMachine):
         key: Key = "",
     ) -> int:
         """Add a job after all others with the same priority, and return its ID."""
-        self._check_room()
+        self._check_limits()
         context.accept()
         index = context.index
         item = Item(index, index, value, priority, key, index)
@@ -412,7 +412,7 @@ class QueueMachine(ConfigurableMachine):
         """Requeue a dead letter at the back, with its attempts reset. Return whether it existed."""
         if item not in self._dead:
             return False
-        self._check_room()
+        self._check_limits()
         context.accept()
         context.note("retried", context.session, why=f"item {item}")
         del self._dead[item]
@@ -507,9 +507,9 @@ class QueueMachine(ConfigurableMachine):
         candidates = (self._items[job] for job in chain(tokens, delayed))
         rows: list[BlockerRow] = []
         for item in nlargest(BLOCKERS_LISTED_MAX, candidates, key=self._order.behind):
-            if item.younger is not None and (behind := self._order.behind(item)):
+            if item.newer is not None and (behind := self._order.behind(item)):
                 age_ms = _age(context.time, self._started.get(tokens.get(item.id, 0)))
-                blocked_ms = max(0, context.time - item.younger.due)
+                blocked_ms = max(0, context.time - item.newer.due)
                 rows.append((item.id, item.key, behind, item.id in tokens, age_ms, blocked_ms))
         return self.figures(context.time), rows
 
@@ -961,7 +961,7 @@ class QueueMachine(ConfigurableMachine):
             self._items = sharded(self._items)
             self._order.shard()
 
-    def _check_room(self) -> None:
+    def _check_limits(self) -> None:
         if len(self._items) + self._left_out - len(self._dead) >= self._size:
             raise LimitExceeded(f"the queue has {self._size} items, which is its size")
 

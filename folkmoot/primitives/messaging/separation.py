@@ -54,7 +54,7 @@ _QUERY_TIMEOUT_S = 10.0
 
 
 class _Group:
-    """The shared state of one process's job loops, each of which is represented by a `JobIsolation`.
+    """The shared state of one process's job loops, each of which has a `JobIsolation`.
 
     Dictionaries whose values are None serve as ordered sets.
     """
@@ -252,8 +252,8 @@ class JobIsolation:
         self._group.turns[self], self._suspect = None, task.id
         if self._group.first is self:
             for one in self._group.taking:
-                if isolation._receiving is not None:
-                    isolation._receiving.cancel()
+                if one._receiving is not None:
+                    one._receiving.cancel()
 
     def _end_turn(self) -> None:
         if self._group.turns:

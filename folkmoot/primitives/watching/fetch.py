@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from anyio import CancelScope
 
-from folkmoot.core.cancellation.shelter import shelter_task
+from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Fetch(Generic[T]):
     async def _run(
         self, function: Callable[[], Awaitable[T]], on_done: Callable[[], object]
     ) -> None:
-        shelter_task()
+        protect_task()
         try:
             with self._scope:
                 if not self._scope.cancel_called:

@@ -1,9 +1,9 @@
 """Lets a thread take a reader's buffered items without a call into the event loop for each.
 
-The reader decodes its next few events into an `ReadAheadBatch`, but keeps them in its buffer. It removes an
-event only once the thread has taken its item, and withdraws the others if it discards the buffer.
-Reading ahead thus changes neither the items nor when a reader overflows, resynchronizes or ends.
-`Inbox` in `sync/proxy.py` is the thread's side.
+The reader decodes its next few events into a `ReadAheadBatch`, but keeps them in its buffer. It
+removes an event only once the thread has taken its item, and withdraws the others if it discards
+the buffer. Reading ahead thus changes neither the items nor when a reader overflows, resynchronizes
+or ends. `Inbox` in `sync/proxy.py` is the thread's side.
 """
 
 from __future__ import annotations

@@ -143,7 +143,7 @@ class Subscriptions:
         own = self._own.get(subscriber) or _Own()
         if (kind, text) in own.owners:
             return False
-        self._check_room(subscriber, own, kind, text)
+        self._check_limits(subscriber, own, kind, text)
         return True
 
     def add(self, subscriber: int, kind: str, text: str, owner: int = 0) -> bool:
@@ -333,7 +333,7 @@ class Subscriptions:
             return self._prefixes
         raise BadCommand(f"there is no filter by {kind!r}, only by {KEY!r} and {PREFIX!r}")
 
-    def _check_room(self, subscriber: int, own: _Own, kind: str, text: str) -> None:
+    def _check_limits(self, subscriber: int, own: _Own, kind: str, text: str) -> None:
         """Raise BadCommand if a new filter is invalid, or LimitExceeded if it exceeds a limit."""
         if self._allowed is not None and (kind, text) != EVERYTHING:
             if kind == KEY and text in self._allowed:

@@ -58,8 +58,8 @@ def borrow(
     """
     if loan_policy is None:
         return None
-    # Read `loan_policy.loan`, the permission to use the socket, before the checks below. The event loop
-    # revokes that permission whenever it wakes. So if the loop changes any checked state
+    # Read `loan_policy.loan`, the permission to use the socket, before the checks below. The event
+    # loop revokes that permission whenever it wakes. So if the loop changes any checked state
     # afterwards, the attempt to send fails safely.
     loan = loan_policy.loan
     if loan is None:

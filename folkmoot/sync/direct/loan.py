@@ -153,7 +153,7 @@ class Loan:
         """Return a step for `commit` that extends the session's local deadline, because the cluster
         has answered a command.
         """
-        return partial(setattr, self.client.core.signs, "alive_at", exchange.sent_at)
+        return partial(setattr, self.client.core.heartbeats, "alive_at", exchange.sent_at)
 
     def _run(self, steps: tuple[Step, ...], results: list[Any]) -> None:
         """Run C functions until one returns False. No Python code runs in between."""

@@ -123,7 +123,7 @@ async def test_rolling_restart_under_load(servers: LocalCluster) -> None:
                 server.signal(signal.SIGTERM)
                 assert server.process is not None
                 await until(lambda server=server: not server.running, 15)
-                assert server.process.returncode == 0, server.last_words()
+                assert server.process.returncode == 0, server.describe_exit()
                 await restart(servers, server)
                 before = tally.acknowledged
                 await until(lambda goal=before + 20: tally.acknowledged >= goal, 10)

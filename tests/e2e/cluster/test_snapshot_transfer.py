@@ -68,7 +68,7 @@ async def until(
             found = await status(server)
             if found is not None and holds(found):
                 return found
-            assert server.running, server.last_words(20)
+            assert server.running, server.describe_exit(20)
             await anyio.sleep(0.01)
 
 

@@ -134,9 +134,9 @@ def test_no_level_is_raised_while_members_disagree_about_a_name():
     ]
     types, configuration = MemberTypes(), Configuration.bootstrap(members)
     types.follow(1, configuration, configuration)
-    types.heard(2, Registry.of(BUILTIN_MACHINES).levels)
+    types.on_received(2, Registry.of(BUILTIN_MACHINES).levels)
     assert PROGRAM not in types.known_by_all(own)
-    types.heard(2, own)
+    types.on_received(2, own)
     assert types.known_by_all(own) == own
 
 

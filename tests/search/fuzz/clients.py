@@ -118,7 +118,7 @@ class Client:
             was_full, self.is_full, self.unsent_bytes = self.is_full, False, 0
             self.send(b"".join(unread))
             if was_full:
-                self.member.replica.clients.answers.has_room(self.connection)
+                self.member.replica.clients.answers.resume_output(self.connection)
 
     def pause_reading(self) -> None:
         """Keep what the client says."""

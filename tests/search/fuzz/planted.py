@@ -60,7 +60,7 @@ _session_opened = ClientSessions.session_opened
 def opened_session_taken_to_live(self: ClientSessions, opened: Opened) -> None:
     """A session that is opened again may have ended in the same batch."""
     if opened.refused is None and opened.secret_hash in self._opening:
-        assert self._local.multiplexer.sessions.get(opened.session_id) is not None
+        assert self._member.multiplexer.sessions.get(opened.session_id) is not None
     _session_opened(self, opened)
 
 

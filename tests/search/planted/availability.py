@@ -6,11 +6,11 @@ from folkmoot.core.server.link_monitor import LinkMonitor
 from folkmoot.core.session.liveness import Doubt
 from tests.search.planted.registry import plants
 
-_heard = LinkMonitor.heard
+_heard = LinkMonitor.on_received
 _ask = Doubt.ask
 
 
-@plants(LinkMonitor, "heard")
+@plants(LinkMonitor, "on_received")
 def links_never_probed(self: LinkMonitor, now: float, *, can_probe: bool = True) -> None:
     """A member trusts a link until it closes."""
     _heard(self, now, can_probe=False)

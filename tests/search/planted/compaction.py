@@ -217,7 +217,7 @@ _abandon, _turn = StorageJobRunner.abandon, MemberLoop.turn
 def job_results_lost_beside_a_sync(self: MemberLoop, now: float) -> None:
     """A turn that learns of a sync discards the housekeeper's results."""
     if self.synced is not None:
-        self._housekeeper.done.clear()
+        self._job_runner.done.clear()
     _turn(self, now)
 
 

@@ -213,7 +213,7 @@ _next = Founding.next
 @plants(Founding, "next", test="test_bug_d11_no_election_starts_before_all_founders_have_met")
 def begins_before_all_have_agreed(self: Founding) -> Identity | None:
     for node_id in self._others - self._heard.keys():
-        self.heard(Introduction(NodeId(node_id), bytes(16), bytes(16), False, self._settings))
+        self.on_received(Introduction(NodeId(node_id), bytes(16), bytes(16), False, self._settings))
     wanted = _next(self)
     return wanted and attrs.evolve(wanted, is_founded=True)
 

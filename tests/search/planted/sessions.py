@@ -235,7 +235,7 @@ _resume = ClientSessions.resume
 def _all_events_sent_again(
     self: ClientSessions, connection: Any, resume: tuple[int, bytes, int, int]
 ) -> None:
-    session = self._local.multiplexer.sessions.get(resume[0])
+    session = self._member.multiplexer.sessions.get(resume[0])
     acknowledged = 0 if session is None else session.events.acked
     _resume(self, connection, (resume[0], resume[1], acknowledged, resume[3]))
 
@@ -246,7 +246,7 @@ def missed_events_not_sent_again(
 ) -> None:
     """What a resumed session has missed stays missed."""
     _resume(self, connection, resume)
-    session = self._local.multiplexer.sessions.get(resume[0])
+    session = self._member.multiplexer.sessions.get(resume[0])
     if session is not None and connection.delivery is not None:
         connection.delivery.event_index = session.events.last
 

@@ -477,7 +477,7 @@ class Member:
         def on_room() -> None:
             if self.is_up and self.life == life:
                 self.world.trace.count("links with room again")
-                self.replica.clients.answers.has_room(server)
+                self.replica.clients.answers.resume_output(server)
                 self.wake()
 
         link.on_room = on_room

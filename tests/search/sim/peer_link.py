@@ -145,7 +145,7 @@ class PeerLink:
         self._receipts = Stream(network, target.name, source.name, self._on_receipt)
         self._target_life, self._receipt_at = target_life, target.clock.now() + RECEIPT_S
         self._tell(self._monitor.connected)
-        self._tell(partial(self._monitor.heard, can_probe=not network.options.datagrams))
+        self._tell(partial(self._monitor.on_received, can_probe=not network.options.datagrams))
         source.on_link_changed(self.node_id, told)
         _when_running(target, partial(target.on_peer_hello, source.node_id))
 
@@ -199,7 +199,7 @@ class PeerLink:
         if data is None:
             self.breaks()
         else:
-            self._tell(self._monitor.heard)
+            self._tell(self._monitor.on_received)
 
     def _send_datagram(self, data: bytes) -> None:
         source, target = self.source, self.target

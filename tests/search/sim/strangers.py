@@ -177,7 +177,7 @@ def _founded_elsewhere(world: Simulation, member: Member) -> Identity:
     ]
     founding = Founding(all_of_them[member.node_id - 1])
     for one in all_of_them:
-        founding.heard(Introduction.of(one))
+        founding.on_received(Introduction.of(one))
     agreed = founding.next()
     assert agreed is not None, founding.waiting()
     return attrs.evolve(agreed, is_founded=True)

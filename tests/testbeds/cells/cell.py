@@ -58,7 +58,7 @@ class Cell:
         for program in (*self.bed.clients, *self.bed.servers):
             if program.should_run:
                 if program.has_ended():
-                    self.result.problems.append(program.last_words())
+                    self.result.problems.append(program.describe_exit())
                 program.process.kill()
         self.count()
         self.result.problems += sessions_survive(self.bed.notes.read())

@@ -69,11 +69,11 @@ class Program(Host):
 
     def expect_end(self, status: int, saying: str = "") -> None:
         wait_until(f"{self.name} ends", self.has_ended)
-        if self.process.returncode != status or saying not in self.last_words():
-            raise CellFailed(self.last_words())
+        if self.process.returncode != status or saying not in self.describe_exit():
+            raise CellFailed(self.describe_exit())
         self.should_run = False
 
-    def last_words(self) -> str:
+    def describe_exit(self) -> str:
         text = self.log.read_text().rstrip("\n +-")  # the frame around an exception group
         last_lines = " / ".join(line.lstrip(" |") for line in text.splitlines()[-3:])
         return f"{self.name} {ending(self.process.returncode)}: {last_lines}"
@@ -163,7 +163,7 @@ class Testbed:
     def check_alive(self) -> None:
         for program in (*self.servers, *self.clients):
             if program.should_run and program.has_ended():
-                raise CellFailed(program.last_words())
+                raise CellFailed(program.describe_exit())
 
     def wait_healthy(self) -> Server:
         """Wait until all servers vote, follow one leader and have caught up; return the leader."""

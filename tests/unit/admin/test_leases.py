@@ -48,7 +48,7 @@ async def test_metrics_count_live_and_expired_leases(node, client):
     await create_lease(client, 0.1, "", None)
     await anyio.sleep(0.15)
     await client.resource("c", "counter").command("add", 1)
-    with Conversation(node.server, Caller(LOCAL)) as talk:
-        text = metrics.render(await talk.ask("metrics"))
+    with Conversation(node.server, Caller(LOCAL)) as connection:
+        text = metrics.render(await connection.ask("metrics"))
     for line in "leases 1.0", "leases_expired_total 1.0", "sessions_lost_total 0.0":
         assert f"\nfolkmoot_{line}\n" in text

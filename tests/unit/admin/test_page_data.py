@@ -105,9 +105,9 @@ async def test_only_revoking_a_job_finishes_an_upgrade(tmp_path, monkeypatch):
         token, job, *_ = await queue.command("take", 1)
         found = (await ask(node, "GET /page/resource?name=mail"))["resource"]
         assert found["holders"][0]["seconds"] is None
-        with Conversation(node.server, Caller(LOCAL), 1000) as talk:
+        with Conversation(node.server, Caller(LOCAL), 1000) as connection:
             measures = with_limits({State.WARNING: ("queue_running_age=9",)})
-            problems, _ = await check_queues(talk.ask, measures)
+            problems, _ = await check_queues(connection.ask, measures)
         assert [state for state, *_ in problems] == [State.UNKNOWN]
         assert level(node.server.replica) == 5
         await ask(node, f"POST /do/revoke_job?id={found['id']}&job={job}&token={token}&then=bury")
@@ -206,10 +206,10 @@ async def test_a_viewer_is_not_told_the_counts_of_the_one_before(
     """They depend on rights, and the members' answers are kept for all."""
     monkeypatch.setattr(page_data, "FRESH_S", 1e9)
     members = page_data.Members()
-    with Conversation(node.server, Caller(LOCAL), 30) as talk:
-        assert (await members.look(talk))["resources"] == 0
+    with Conversation(node.server, Caller(LOCAL), 30) as connection:
+        assert (await members.look(connection))["resources"] == 0
         await client.resource("x", "counter").command("add", 1)
-        assert (await members.look(talk))["resources"] == 1
+        assert (await members.look(connection))["resources"] == 1
 
 
 async def test_the_cached_status_does_not_leak_the_names_of_diverged_resources(
@@ -217,14 +217,14 @@ async def test_the_cached_status_does_not_leak_the_names_of_diverged_resources(
 ) -> None:
     monkeypatch.setattr(page_data, "FRESH_S", 1e9)
     members = page_data.Members()
-    with Conversation(node.server, Caller(LOCAL), 30) as talk:
+    with Conversation(node.server, Caller(LOCAL), 30) as connection:
         with monkeypatch.context() as as_administrator:
             told = [{"name": "wages", "members": [2], "index": 5}]
             as_administrator.setattr(
                 "folkmoot.core.replica.maintenance.state_comparison._named", lambda *_: told
             )
-            assert "wages" in str(await members.look(talk))
-        assert "wages" not in str(await members.look(talk))
+            assert "wages" in str(await members.look(connection))
+        assert "wages" not in str(await members.look(connection))
 
 
 async def test_the_cached_status_is_censored_for_each_caller(
@@ -241,11 +241,11 @@ async def test_the_cached_status_is_censored_for_each_caller(
     monkeypatch.setattr(page_data, "FRESH_S", 1e9)
     monkeypatch.setattr(page_data, "merge", merge)
     members = page_data.Members()
-    with Conversation(node.server, Caller(LOCAL), 30) as talk:
-        await members.look(talk)
+    with Conversation(node.server, Caller(LOCAL), 30) as connection:
+        await members.look(connection)
         members._answers[""] = {**told[0], "differing_resources": [{"name": "wages"}]}
         monkeypatch.setattr(AccessControl, "censored", censored)
-        await members.look(talk)
+        await members.look(connection)
     assert (told[1]["differing_resources"], told[1]["storage"]["directory"]) == ([], "hidden")
 
 

@@ -126,12 +126,15 @@ def test_a_reader_by_name_notices_another_codec(
 
 
 def test_an_answered_command_extends_the_local_deadline(cluster: folkmoot.sync.Cluster) -> None:
-    counter, signs = cluster.counter("deadline"), cluster.session().cluster.client.core.signs
+    counter, heartbeats = (
+        cluster.counter("deadline"),
+        cluster.session().cluster.client.core.heartbeats,
+    )
 
     def add() -> float:
-        before = signs.local_deadline
+        before = heartbeats.local_deadline
         counter.add()
-        return signs.local_deadline - before
+        return heartbeats.local_deadline - before
 
     assert directly(cluster, add) > 0
 

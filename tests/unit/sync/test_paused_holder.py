@@ -50,7 +50,7 @@ def test_a_loss_is_visible_at_each_stage_of_the_expiry(cluster, kind, stage, pro
 
     def stop_halfway():
         if stage == "overdue":
-            core.signs.alive_at -= 60
+            core.heartbeats.alive_at -= 60
         elif stage == "doomed":
             core.deadline_passed(client._now())
         else:

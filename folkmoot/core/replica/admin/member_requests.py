@@ -42,7 +42,7 @@ class MemberRequests:
         member_changes: MemberChanges,
         post: Post,
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._peer_handshake = peer_handshake
         self._member_changes = member_changes
@@ -68,12 +68,12 @@ class MemberRequests:
 
         `AccessControl` has verified that a joining server's `certificate` is its own.
         """
-        if cluster not in (NodeConfig().cluster, self._local.config.cluster):
+        if cluster not in (NodeConfig().cluster, self._member.config.cluster):
             raise BadCommand(
-                f"this is cluster {self._local.config.cluster!r}, and the new server is "
+                f"this is cluster {self._member.config.cluster!r}, and the new server is "
                 f"configured for {cluster!r}: correct its `cluster` setting or its --join address"
             )
-        local = self._local
+        local = self._member
         if local.is_alone and (fault := local.log_loss() or "; ".join(local.damage())):
             raise BadCommand(
                 f"the cluster's only server cannot send its data: {fault}. {SOLE_REMEDY}"
@@ -132,7 +132,7 @@ class MemberRequests:
         that shuts down does not use this method, and is not limited.
         """
         self._peer_handshake.check_leader()
-        voters = self._local.raft.configuration.voters
+        voters = self._member.raft.configuration.voters
         if node_id and node_id not in voters:
             raise BadCommand(f"member {node_id} is not a voter; voters are {sorted(voters)}")
         if (stalled_s := self._member_changes.progress.stalled_s(NodeId(node_id))) >= STALL_S:
@@ -140,15 +140,15 @@ class MemberRequests:
                 f"member {node_id} has stored nothing for {stalled_s:.0f} s, so it cannot lead: "
                 "check its log and its disk, or choose another member"
             )
-        cooldown_s = TRANSFER_COOLDOWN * self._local.config.raft.election_timeout_s
-        wait_s = self._local.raft.transferred_at + cooldown_s - now
+        cooldown_s = TRANSFER_COOLDOWN * self._member.config.raft.election_timeout_s
+        wait_s = self._member.raft.transferred_at + cooldown_s - now
         if wait_s > 0:
             raise Overloaded(
                 f"leadership was moved {cooldown_s - wait_s:.1f} s ago, and writes wait whenever "
                 f"it moves: ask again in {wait_s:.1f} s"
             )
-        self._local.raft.transfer_leadership(NodeId(node_id) if node_id else None, now)
-        return self._local.raft.last_index
+        self._member.raft.transfer_leadership(NodeId(node_id) if node_id else None, now)
+        return self._member.raft.last_index
 
     @operates
     def request_transfer(self, now: float, node_id: Annotated[int, Between(0, INDEX_MAX)]) -> None:
@@ -157,15 +157,15 @@ class MemberRequests:
         A follower that knows the leader forwards the request, and does not learn the outcome. Any
         other server calls `transfer_leader` itself.
         """
-        leader = self._local.raft.leader
-        if leader is None or leader == self._local.node_id:
+        leader = self._member.raft.leader
+        if leader is None or leader == self._member.node_id:
             self.transfer_leader(now, node_id)
         else:
-            self._post(leader, encode_transfer(self._local.raft.term, node_id))
+            self._post(leader, encode_transfer(self._member.raft.term, node_id))
 
     def transfer_requested(self, now: float, term: int, node_id: int) -> None:
         """Handle a follower's forwarded request to transfer leadership, if `term` is current."""
-        if term == self._local.raft.term:
+        if term == self._member.raft.term:
             with suppress(FolkmootError):  # the operator will see that the leader is unchanged
                 self.transfer_leader(now, node_id)
 
@@ -181,7 +181,7 @@ class MemberRequests:
         leads.
         """
         if is_drained and not self._peer_handshake.own.is_drained:
-            self._local.trace(
+            self._member.trace(
                 MemberNews("this server is drained: it takes no sessions, and does not lead")
             )
         if is_drained != self._peer_handshake.own.is_drained:
@@ -189,7 +189,7 @@ class MemberRequests:
         if is_drained:
             self._table.disconnect_sessions(DRAINED_MAX)
         leader, _ = self._peer_handshake.leader_fields()
-        return {"sessions": len(self._table.by_session), "leads": leader == self._local.node_id}
+        return {"sessions": len(self._table.by_session), "leads": leader == self._member.node_id}
 
     @operates
     def probe(self, now: float) -> int:
@@ -203,6 +203,6 @@ class MemberRequests:
         A drained server refuses sessions, and leads only if no other member can.
         """
         frame = self._peer_handshake.change(is_drained=is_drained)
-        for node_id in self._local.raft.configuration.members:
-            if node_id != self._local.node_id:
+        for node_id in self._member.raft.configuration.members:
+            if node_id != self._member.node_id:
                 self._post(node_id, frame)

@@ -46,7 +46,7 @@ class SessionRequests:
         table: ConnectionTable,
     ) -> None:
         self._table = table
-        self._local = local
+        self._member = local
         self._outstanding = outstanding
         self._meter = meter
 
@@ -58,7 +58,7 @@ class SessionRequests:
         first: Annotated[list[int], Count(SESSIONS_MAX)] | None = None,
     ) -> list[dict[str, object]]:
         """Return at most SESSIONS_MAX open sessions: those in `first`, then the lowest IDs."""
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         wanted = dict.fromkeys(first or ())
         found = chain(
             (one for one in map(state.sessions.get, wanted) if one and not one.is_lease),
@@ -91,7 +91,7 @@ class SessionRequests:
 
         A session is listed only if its ID is above `after` and its client's name contains `search`.
         """
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         matching = (one for one in state.sessions if one.id > after and search in one.client_name)
         found = list(islice(matching, limit))
         self._meter.work += len(state.sessions) // 100 + INSPECTED_MAX // 10
@@ -103,7 +103,7 @@ class SessionRequests:
 
         Returns None if the lease is unknown, or has ended and released everything.
         """
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         found = state.sessions.get(number) or state.sessions.leaving.get(number)
         if not isinstance(found, Lease):
             return None
@@ -123,7 +123,7 @@ class SessionRequests:
     @needs("read")
     def explain(self, now: float, name: str) -> dict[str, object]:
         """Return the recent history of the named resource, as far as this server knows it."""
-        return self._local.multiplexer.explain(name)
+        return self._member.multiplexer.explain(name)
 
     @for_anybody
     def report_loss(
@@ -140,7 +140,7 @@ class SessionRequests:
         Returns False if the session or the cause is unknown, the secret is wrong, or the client has
         already reported.
         """
-        ended = self._local.multiplexer.journal.ended.get(session)
+        ended = self._member.multiplexer.journal.ended.get(session)
         if ended is None or not hmac.compare_digest(ended.secret_hash, hash_secret(secret)):
             return False
         if what not in BY_CLIENTS or any(report.server == 0 for report in ended.reports):
@@ -148,7 +148,7 @@ class SessionRequests:
         report = LossReport(session, 0, what, duration_ms, text)
         self._outstanding.add_report(session, report.as_group())
         if ended.why == CLOSED:
-            self._local.history.session_abandoned(now)
+            self._member.history.session_abandoned(now)
         return True
 
 

@@ -23,7 +23,7 @@ class FaultReporter:
     def __init__(
         self, local: LocalMember, findings: Findings, outstanding: OutstandingCommands
     ) -> None:
-        self._local = local
+        self._member = local
         self.findings = findings
         self._outstanding = outstanding
         self._startup_index = local.raft.last_index
@@ -32,7 +32,7 @@ class FaultReporter:
     def turn(self, now: float) -> None:
         """Queue this member's fault report for the log, if one is due."""
         if not self.findings.is_quiet and self._may_report:
-            level = level_of(self._local.multiplexer.levels, PROGRAM)
+            level = level_of(self._member.multiplexer.levels, PROGRAM)
             startup_index = self._startup_index if level >= STARTUP_INDEX_LEVEL else None
             found = self.findings.next_report(now, startup_index)
             if found is not None:
@@ -47,9 +47,9 @@ class FaultReporter:
     def compare(self, applied: Applied) -> None:
         """Log the state machine faults of a batch, and compare them with other members' reports."""
         for failed in applied.failed:
-            self._local.trace(failed)
-        multiplexer = self._local.multiplexer
-        quorums = self._local.raft.configuration_at(multiplexer.index).quorums
+            self._member.trace(failed)
+        multiplexer = self._member.multiplexer
+        quorums = self._member.raft.configuration_at(multiplexer.index).quorums
         self.findings.applied(applied, multiplexer.directory.resources, quorums)
 
     def is_unsettled(self, now: float) -> bool:
@@ -58,7 +58,7 @@ class FaultReporter:
         A batch without the flag implies that the leader has applied all entries older than
         SETTLED_MS, and has reported any faults in them.
         """
-        raft, index = self._local.raft, self._local.multiplexer.index
+        raft, index = self._member.raft, self._member.multiplexer.index
         log = raft.state.log
         return not self.findings.is_quiet or (
             index < log.last_index
@@ -73,6 +73,6 @@ class FaultReporter:
 
         Those entries may already contain this member's report.
         """
-        raft = self._local.raft
+        raft = self._member.raft
         replay_end = min(self._startup_index, raft.last_index)
-        return raft.leader is not None and self._local.multiplexer.index >= replay_end
+        return raft.leader is not None and self._member.multiplexer.index >= replay_end

@@ -39,7 +39,7 @@ class LargestUsers:
     """Fills in the `client` and `prefix` of readings."""
 
     def __init__(self, local: LocalMember, table: ConnectionTable) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._cache: dict[tuple[str, str], tuple[float, _Names]] = {}
 
@@ -55,7 +55,7 @@ class LargestUsers:
             reading["client"], reading["prefix"] = names
 
     def _find(self, reading: LimitReading) -> _Names:
-        state, count, client = self._local.multiplexer, reading["used"], reading["client"]
+        state, count, client = self._member.multiplexer, reading["used"], reading["client"]
         sessions, prefix = state.sessions, ""
         match reading["limit"]:
             case "resources":

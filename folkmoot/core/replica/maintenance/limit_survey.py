@@ -49,7 +49,7 @@ class LimitSurvey:
     """One server's readings of everything that fills up or expires."""
 
     def __init__(self, local: LocalMember, table: ConnectionTable, space: SpaceMonitor) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._space = space
         self._largest_users = LargestUsers(local, table)
@@ -73,7 +73,7 @@ class LimitSurvey:
 
     def status(self) -> LimitSection:
         """Return this part of the server's status."""
-        readings = self._survey(self._local.clock())
+        readings = self._survey(self._member.clock())
         reached = [one["limit"] for one in readings if one["state"] == "reached"]
         return {
             "limits": [one.copy() for one in readings],
@@ -91,13 +91,13 @@ class LimitSurvey:
             key = reading["limit"], reading["state"], reading["client"] if is_per_client else ""
             if reading["state"] != "ok" and key not in self._logged_at:
                 self._logged_at[key] = now
-                self._local.trace(LimitWarning(reading, self._unix_s()))
+                self._member.trace(LimitWarning(reading, self._unix_s()))
 
     def _survey(self, now: float) -> list[LimitReading]:
         """Return the worst reading of each limit, each followed by its other warnings."""
         if now < self._survey_at:
             return self._readings
-        sessions = self._local.multiplexer.sessions
+        sessions = self._member.multiplexer.sessions
         self._examined = len(sessions) + len(sessions.policy.tokens) + len(self._table.connections)
         by_limit: dict[str, list[LimitReading]] = {name: [] for name in LIMITS}
         for one in *self._cluster(), *self._quotas(), *self._server(now), *self._credentials():
@@ -114,7 +114,7 @@ class LimitSurvey:
         return self._readings
 
     def _cluster(self) -> Iterator[LimitReading]:
-        state, unix_s = self._local.multiplexer, self._unix_s()
+        state, unix_s = self._member.multiplexer, self._unix_s()
         sessions, policy, limits = state.sessions, state.sessions.policy, state.limits
         # Expired tokens do not count, because `folkmoot token issue` revokes them to make room.
         tokens = sum(one.ends_at > unix_s for one in policy.tokens.values())
@@ -128,7 +128,7 @@ class LimitSurvey:
         yield usage_reading("deadlock_claims", sessions.blocked.size, deadlock.ALL_MAX)
 
     def _quotas(self) -> Iterator[LimitReading]:
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         policy, quotas = state.sessions.policy, state.directory.quotas
         if not policy.quotas:
             return
@@ -167,7 +167,7 @@ class LimitSurvey:
         A token without a connection counts as in use if a client has presented it to this server,
         it is still valid, and no token with a later expiry has been issued for that client.
         """
-        tokens, unix_s = self._local.multiplexer.sessions.policy.tokens, self._unix_s()
+        tokens, unix_s = self._member.multiplexer.sessions.policy.tokens, self._unix_s()
         self._used_tokens &= tokens.keys()
         latest = dict(sorted(tokens.values()))
         in_use = {
@@ -190,7 +190,7 @@ class LimitSurvey:
             self._used_tokens.add(connection.token_hash)
 
     def _unix_s(self) -> float:
-        return self._local.raft.state.unix_ms() / 1000
+        return self._member.raft.state.unix_ms() / 1000
 
 
 def _urgency(reading: LimitReading) -> float:

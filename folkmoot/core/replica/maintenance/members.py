@@ -28,7 +28,7 @@ class MemberMaintenance:
         peers: PeerPort,
         on_changed: Callable[[], None],
     ) -> None:
-        self._local = local
+        self._member = local
         self._lifecycle = lifecycle
         self._member_changes = member_changes
         self._member_types = member_types
@@ -47,7 +47,7 @@ class MemberMaintenance:
 
     def turn(self, now: float) -> None:
         """Do the membership work if it is due, `is_waiting` is set or the configuration changed."""
-        is_changed = self.is_waiting or self._local.raft.configuration is not self._followed
+        is_changed = self.is_waiting or self._member.raft.configuration is not self._followed
         if is_changed or now >= self._due_at:
             self._follow(now)
 
@@ -57,11 +57,11 @@ class MemberMaintenance:
         On a leader this omits the periodic run, because each heartbeat triggers maintenance anyway.
         """
         due = self._lifecycle.deadline()
-        return due if self._local.raft.role is Role.LEADER else min(due, self._due_at)
+        return due if self._member.raft.role is Role.LEADER else min(due, self._due_at)
 
     def _follow(self, now: float) -> None:
         """Propagate the current configuration, and advance bootstrapping and membership changes."""
-        raft, lifecycle, node_id = self._local.raft, self._lifecycle, self._local.node_id
+        raft, lifecycle, node_id = self._member.raft, self._lifecycle, self._member.node_id
         present = raft.configuration
         if present is not self._followed or self.is_waiting:
             self._member_types.follow(node_id, present, raft.committed_configuration)
@@ -78,10 +78,10 @@ class MemberMaintenance:
         # An embedded server is upgraded with its application, whose first command may need a new
         # feature level. Run in every turn during startup, so that the level rises promptly.
         is_starting = (
-            len(present.members) == 1 and self._local.multiplexer.index <= self._startup_index
+            len(present.members) == 1 and self._member.multiplexer.index <= self._startup_index
         )
         self.is_waiting = lifecycle.founding is not None or not is_committed or is_starting
         # On a leader, each heartbeat triggers maintenance, so this work needs no timer of its own.
         # Using half the heartbeat interval ensures that the work is due at the next heartbeat.
-        timing, leads = self._local.config.raft, raft.role is Role.LEADER
+        timing, leads = self._member.config.raft, raft.role is Role.LEADER
         self._due_at = now + (timing.heartbeat_s / 2 if leads else timing.election_timeout_s)

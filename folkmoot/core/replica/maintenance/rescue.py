@@ -53,7 +53,7 @@ class RescueKeeper:
     """
 
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
-        self._local = local
+        self._member = local
         self._storage = storage
         self._covered: tuple[Set[int], bool, bool] | None = None
         """The inputs of the last `update`, or None before the first: the IDs of the broken
@@ -69,12 +69,12 @@ class RescueKeeper:
 
         `needs_space` means that a compaction or a received snapshot did not fit.
         """
-        if not self._local.is_persistent:
+        if not self._member.is_persistent:
             return
         has_space = disk.shortage is None and not needs_space
         if has_space != self._keeps_past:
             if not has_space and self._storage.status().get("past_bytes"):
-                self._local.trace(PastUnavailable("its disk is nearly full"))
+                self._member.trace(PastUnavailable("its disk is nearly full"))
             self._keeps_past = has_space
             self._storage.post(KeepPast(has_space), self._past_done)
         elif has_space and not disk.has_spare_space and disk.free_bytes != self._shrunk_at_bytes:
@@ -84,7 +84,7 @@ class RescueKeeper:
 
     def _past_done(self, error: StorageError | None) -> None:
         if error is not None:
-            self._local.trace(PastUnavailable(str(error)))
+            self._member.trace(PastUnavailable(str(error)))
 
     def update(self, committed: int, *, is_disk_low: bool, is_voting: bool) -> None:
         """Update the rescue folder if the broken resources or the disk's state have changed.
@@ -92,7 +92,7 @@ class RescueKeeper:
         Call this before posting a compaction, which deletes the files to preserve. The folder is
         also updated when a vote on a fault ends, because a rescue needs the log up to the verdict.
         """
-        broken = self._local.multiplexer.directory.broken
+        broken = self._member.multiplexer.directory.broken
         is_dropping = is_disk_low and bool(broken)
         is_voting = is_voting and bool(broken)
         if self._covered == (broken.keys(), is_dropping, is_voting):
@@ -102,9 +102,9 @@ class RescueKeeper:
             return
         indexes = [one.fault.index for one in broken.values() if one.fault is not None]
         if is_dropping:
-            self._local.trace(RescueUnavailable("its disk is low"))
+            self._member.trace(RescueUnavailable("its disk is low"))
         self._storage.post(KeepForRescue([] if is_dropping else indexes, committed), self._done)
 
     def _done(self, error: StorageError | None) -> None:
         if error is not None:
-            self._local.trace(RescueUnavailable(str(error)))
+            self._member.trace(RescueUnavailable(str(error)))

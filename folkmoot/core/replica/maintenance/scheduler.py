@@ -44,7 +44,7 @@ class Maintenance:
         access_control: AccessControl,
         limits: LimitSurvey,
     ) -> None:
-        self._local = local
+        self._member = local
         self._timer = timer
         self._members = members
         self._storage = storage
@@ -73,7 +73,7 @@ class Maintenance:
             self._gate.review_held(now)
         self._storage.before(now)
         self._access_control.review()
-        self._local.raft.tick(now)
+        self._member.raft.tick(now)
         self._members.turn(now)
         self._faults.turn(now)
         self._processes.turn(now)
@@ -83,9 +83,9 @@ class Maintenance:
 
         `applicable` is the highest log index that is both committed and durable on this server.
         """
-        raft, timer = self._local.raft, self._timer
+        raft, timer = self._member.raft, self._timer
         self._storage.after(now, applicable)
-        self._local.history.turn(raft.state, self._router.counts.sessions_lost, now)
+        self._member.history.turn(raft.state, self._router.counts.sessions_lost, now)
         self._limits.turn(now)  # needs no deadline, because storage maintenance runs regularly
         timer.due_at = now if timer.was_requested else self._deadline(now)
         self.awaits_leader_ready = raft.role is Role.LEADER and not raft.is_leader_ready
@@ -113,7 +113,7 @@ class Maintenance:
     def _deadline(self, now: float) -> float:
         retry_at = self._outstanding.retry_at()
         return min(
-            self._local.raft.deadline(),
+            self._member.raft.deadline(),
             self._members.deadline(),
             math.inf if retry_at is None else retry_at,
             self._faults.deadline(now),

@@ -84,10 +84,10 @@ class StateComparison:
     """Exchanges digests with the other members, and tracks which resources have diverged."""
 
     def __init__(self, local: LocalMember, post: Post) -> None:
-        self._local = local
+        self._member = local
         self._post = post
         self.versions = VersionCheck(local, post)
-        self.due_at = self._round_at = _next(self._local.multiplexer.time, ROUND_MS)
+        self.due_at = self._round_at = _next(self._member.multiplexer.time, ROUND_MS)
         """`Applier` calls `take` after each batch whose log time is at least this."""
         self._own: dict[int, Digests] = {}
         """This member's digests from the latest rounds, by log index."""
@@ -103,14 +103,14 @@ class StateComparison:
 
     def differing(self) -> dict[int, list[NodeId]]:
         """Return, by resource ID, the members whose state differed at the last comparison."""
-        resources = self._local.multiplexer.directory.resources
-        members = self._local.raft.configuration.members
+        resources = self._member.multiplexer.directory.resources
+        members = self._member.raft.configuration.members
         found = {i: sorted(ids & members.keys()) for i, ids in self._differing.items()}
         return {i: ids for i, ids in found.items() if ids and i in resources}
 
     def status(self) -> ComparisonSection:
         """Return this part of the server's status."""
-        resources, found = self._local.multiplexer.directory.resources, self.differing()
+        resources, found = self._member.multiplexer.directory.resources, self.differing()
         return {"differing": len(found), "differing_resources": _named(resources, found)}
 
     def peer_up(self, node_id: NodeId, versions: Levels) -> None:
@@ -122,13 +122,13 @@ class StateComparison:
 
         Raises ConfigError if this member's newer version has produced a different state.
         """
-        self.versions.heard(sender, index, theirs)
+        self.versions.on_received(sender, index, theirs)
         self._schedule()
 
     def take(self) -> None:
         """Run the comparisons that are due after a batch. `VersionCheck` may raise ConfigError."""
         self.versions.applied()
-        if self._local.multiplexer.time >= self._round_at:
+        if self._member.multiplexer.time >= self._round_at:
             self._take_round()
         self._schedule()
 
@@ -141,10 +141,10 @@ class StateComparison:
         The round is skipped if there is no other member, or if this member is far behind in
         applying its log.
         """
-        state, members = self._local.multiplexer, self._local.raft.configuration.members
+        state, members = self._member.multiplexer, self._member.raft.configuration.members
         self._round_at = _next(state.time, ROUND_MS)
-        others = sorted(members.keys() - {self._local.node_id})
-        if not others or self._local.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
+        others = sorted(members.keys() - {self._member.node_id})
+        if not others or self._member.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
             return  # nobody to compare with, or hashing would slow down catching up
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
         self._skipped_until = {
@@ -163,15 +163,15 @@ class StateComparison:
             if index == state.index:
                 self._compare(node_id, index, theirs)
 
-    def heard(self, sender: NodeId, index: int, theirs: Digests) -> None:
+    def on_received(self, sender: NodeId, index: int, theirs: Digests) -> None:
         """Compare another member's digests, or keep them until this member reaches `index`."""
         if index in self._own:
             self._compare(sender, index, theirs)
-        elif sender in self._local.raft.configuration.members:
+        elif sender in self._member.raft.configuration.members:
             self._heard[sender] = index, theirs
 
     def _digests(self, window: list[Resource]) -> Digests:
-        state, clock = self._local.multiplexer, self._local.clock
+        state, clock = self._member.multiplexer, self._member.clock
         found = {resource.id: UNREAD for resource in window}
         began = now = clock()
         for resource in window:
@@ -186,7 +186,7 @@ class StateComparison:
         return found
 
     def _compare(self, member: NodeId, index: int, theirs: Digests) -> None:
-        resources = self._local.multiplexer.directory.resources
+        resources = self._member.multiplexer.directory.resources
         for resource_id, digest in self._own[index].items():
             # A resource that the other member lacks counts as different. If this member lacks one,
             # the other member reports it.
@@ -199,7 +199,7 @@ class StateComparison:
                     known.discard(member)
             elif member not in known and (known or len(self._differing) < DIFFERING_MAX):
                 self._differing[resource_id] = known | {member}
-                self._local.trace(StatesDiffer(resources[resource_id].describe(), member, index))
+                self._member.trace(StatesDiffer(resources[resource_id].describe(), member, index))
 
 
 def _named(

@@ -37,7 +37,7 @@ class StorageMaintenance:
         versions: VersionCheck,
         on_installed: Callable[[Multiplexer], None],
     ) -> None:
-        self._local = local
+        self._member = local
         self._storage = storage
         self._space = space
         self._compacting = compacting
@@ -63,7 +63,7 @@ class StorageMaintenance:
 
         Such a snapshot is not written to disk before the first turn.
         """
-        self._awaits_leader = not self._local.raft.configuration.is_alone(self._local.node_id)
+        self._awaits_leader = not self._member.raft.configuration.is_alone(self._member.node_id)
         self.before(now)
         self._compacting.tick(now)
         self.hold_compaction()
@@ -77,14 +77,14 @@ class StorageMaintenance:
         space = self._space
         if now >= space.measure_at:
             space.measure(now)
-        elif self._local.raft.role is Role.LEADER and space.cluster.is_any_low:
+        elif self._member.raft.role is Role.LEADER and space.cluster.is_any_low:
             space.cluster.update(now)
 
     def after(self, now: float, applicable: int) -> None:
         """Advance snapshots and compaction. `applicable` is the last committed, durable index."""
         snapshots, is_disk_low = self._snapshots, self._space.disk.shortage is not None
         # Damage also makes compactions fail, and earlier states may then be needed.
-        is_short = self._compacting.is_short_of_room and not self._local.damage()
+        is_short = self._compacting.is_short_of_room and not self._member.damage()
         needs_space = self._compacting.needs_snapshot or is_short
         self._rescue.update_past(self._space.disk, needs_space=needs_space)
         self._rescue.update(applicable, is_disk_low=is_disk_low, is_voting=self._findings.is_open)
@@ -94,7 +94,7 @@ class StorageMaintenance:
             snapshots.receiver.make_room(has_refused_log=has_refused_log)
         self._is_exchanging = not snapshots.is_idle
         if self._is_exchanging:
-            snapshots.turn(self._local.multiplexer, now, is_disk_low=is_disk_low)
+            snapshots.turn(self._member.multiplexer, now, is_disk_low=is_disk_low)
             state = snapshots.install.take(applicable)
             if state is not None:
                 self._switch_to_snapshot(state)
@@ -144,7 +144,9 @@ class StorageMaintenance:
         entries than the disk can store.
         """
         is_low = self._space.disk.shortage is not None
-        self._awaits_leader = self._awaits_leader and self._local.raft.leader is None and not is_low
+        self._awaits_leader = (
+            self._awaits_leader and self._member.raft.leader is None and not is_low
+        )
         is_unchecked = self._awaits_leader or self._versions.is_pending
         is_forbidden = is_unchecked or self._findings.forbids_freeze(is_disk_low=is_low)
         self._compacting.hold(is_held=is_forbidden and not self._compacting.is_urgent)
@@ -156,7 +158,7 @@ class StorageMaintenance:
             self.hold_compaction()
         if now >= self._trimmer.deadline():
             self._trimmer.trim(
-                now, sending=self._snapshots.sender.oldest, is_alone=self._local.is_alone
+                now, sending=self._snapshots.sender.oldest, is_alone=self._member.is_alone
             )
         compacting.tick(now)
         if compacting.is_due:
@@ -164,7 +166,7 @@ class StorageMaintenance:
         if compacting.is_slicing:
             for failed in compacting.slice():
                 self._findings.could_not_save(failed.resource_id)
-                self._local.trace(failed)
+                self._member.trace(failed)
 
     def _switch_to_snapshot(self, state: Multiplexer) -> None:
         """Continue with the state from another member's snapshot."""
@@ -172,6 +174,6 @@ class StorageMaintenance:
         self._compacting.replaced(state)
         self._findings.begin_from(state.index)
         self.hold_compaction()
-        self._local.raft.applied(state.index)
+        self._member.raft.applied(state.index)
         self._storage.post(Sweep(), lambda _: None)  # delete the replaced snapshot's files
-        self._local.trace(SnapshotTaken(state.index))
+        self._member.trace(SnapshotTaken(state.index))

@@ -54,7 +54,7 @@ class VersionCheck:
     """
 
     def __init__(self, local: LocalMember, post: Post) -> None:
-        self._local = local
+        self._member = local
         self._post = post
         machines = local.multiplexer.directory.types.machines.items()
         self._versions = {name: one.type_version for name, one in machines if not is_built_in(one)}
@@ -69,13 +69,13 @@ class VersionCheck:
 
     def peer_up(self, node_id: NodeId, versions: Levels, differing: Differing) -> None:
         """Send digests to a member that has connected, if it has a newer version of a machine."""
-        members = self._local.raft.configuration.members
+        members = self._member.raft.configuration.members
         self._newer = {i: one for i, one in self._newer.items() if i in members and i != node_id}
         types = {name for name, own in self._versions.items() if level_of(versions, name) > own}
         if not types or level_of(versions, PROGRAM) < VERSION_CHECK_LEVEL:
             return
         self._newer[node_id] = types
-        resources = self._local.multiplexer.directory.resources
+        resources = self._member.multiplexer.directory.resources
         suspects = [resources[i] for i in differing]
         self._send(node_id, [*suspects, *_sample(resources.values(), types)], differing)
 
@@ -86,12 +86,12 @@ class VersionCheck:
         the voters, because a mismatch stops them. Where this member's own version is above the
         active one, it keeps its digests to check against those of older members.
         """
-        voters = self._local.raft.configuration.voters
+        voters = self._member.raft.configuration.voters
         if 2 * len(voters & self._newer.keys()) < len(voters):
             for node_id in self._newer:
                 self._send(node_id, window, differing)
         if digests := self._digests(filter(self._is_ahead, window)):
-            self._own[self._local.multiplexer.index] = digests
+            self._own[self._member.multiplexer.index] = digests
             if len(self._own) > ROUNDS_KEPT:
                 del self._own[next(iter(self._own))]
 
@@ -104,11 +104,11 @@ class VersionCheck:
             if one.type_name in self._newer[node_id] and {*differing.get(one.id, ())} <= {node_id}
         )
         if digests:
-            index = self._local.multiplexer.index
+            index = self._member.multiplexer.index
             self._post(node_id, encode_digests(index, digests, VERSION_DIGESTS))
 
     def _digests(self, resources: Iterable[Resource]) -> Digests:
-        found, clock = {}, self._local.clock
+        found, clock = {}, self._member.clock
         ends_at = clock() + WORK_S
         for resource in islice(resources, DIGESTS_MAX):
             if digest := _digest(resource):
@@ -124,15 +124,15 @@ class VersionCheck:
         """Whether received digests are waiting for this member to apply their log index."""
         return bool(self._pending)
 
-    def heard(self, sender: NodeId, index: int, theirs: Digests) -> None:
+    def on_received(self, sender: NodeId, index: int, theirs: Digests) -> None:
         """Check the digests that a member with an older state machine computed at `index`.
 
         The check is postponed if this member has not applied `index` yet. Digests from learners are
         ignored. Raises ConfigError on a mismatch.
         """
-        if sender not in self._local.raft.configuration.voters:
+        if sender not in self._member.raft.configuration.voters:
             return  # a learner must not be able to stop this server: any client can add one
-        if index < self._local.multiplexer.index:
+        if index < self._member.multiplexer.index:
             self._compare(sender, index, theirs, self._own.get(index, {}))
         else:
             self._pending.setdefault(sender, (index, theirs))
@@ -143,7 +143,7 @@ class VersionCheck:
 
         Raises ConfigError if they differ from this member's.
         """
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         resources = state.directory.resources
         for sender, (index, theirs) in list(self._pending.items()):
             if index <= state.index:
@@ -154,7 +154,7 @@ class VersionCheck:
 
     def _compare(self, sender: NodeId, index: int, theirs: Digests, own: Digests) -> None:
         for resource_id, digest in own.items():
-            resource = self._local.multiplexer.directory.resources.get(resource_id)
+            resource = self._member.multiplexer.directory.resources.get(resource_id)
             is_same = not digest or theirs.get(resource_id, digest) == digest
             if resource is not None and not is_same and self._is_ahead(resource):
                 raise self._refusal(resource, sender, index)
@@ -164,7 +164,7 @@ class VersionCheck:
         has activated.
         """
         name = resource.type_name
-        return self._versions.get(name, 0) > level_of(self._local.multiplexer.levels, name)
+        return self._versions.get(name, 0) > level_of(self._member.multiplexer.levels, name)
 
     def _refusal(self, resource: Resource, member: NodeId, index: int) -> ConfigError:
         version = self._versions[resource.type_name]

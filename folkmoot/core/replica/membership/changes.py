@@ -106,7 +106,7 @@ class MemberChanges:
         sender: SnapshotSender,
         space: ClusterSpace,
     ) -> None:
-        self._local = local
+        self._member = local
         self._space = space
         self._lifecycle = lifecycle
         self._peer_handshake = peer_handshake
@@ -128,12 +128,12 @@ class MemberChanges:
 
     def turn(self, now: float) -> None:
         """Start the next automatic change, if this server leads and no change is in progress."""
-        raft = self._local.raft
+        raft = self._member.raft
         self.progress.turn(now)
         if raft.role is not Role.LEADER:
             self._catch_ups.clear()
             return
-        if now - self._mark[0] >= self._local.config.raft.election_timeout_s:
+        if now - self._mark[0] >= self._member.config.raft.election_timeout_s:
             self._mark = now, raft.last_index
         if self._is_settled() and not self._hand_over(now):
             acts = self._record_announcements, self._raise_levels, self._replace_lost
@@ -143,7 +143,7 @@ class MemberChanges:
 
     def _is_settled(self) -> bool:
         """Return whether this leader is ready, and the previous change has fully committed."""
-        raft = self._local.raft
+        raft = self._member.raft
         present = raft.configuration
         return raft.is_leader_ready and not present.is_joint and raft.commit_index >= present.index
 
@@ -154,12 +154,12 @@ class MemberChanges:
         needs a higher `rank`. No transfer begins during the cooldown after the previous one.
         """
         cooldown = LOW_DISK_COOLDOWN if self._space.awaits_successor else TRANSFER_COOLDOWN
-        raft, cooldown_s = self._local.raft, cooldown * self._local.config.raft.election_timeout_s
+        raft, cooldown_s = self._member.raft, cooldown * self._member.config.raft.election_timeout_s
         members = raft.configuration.members
-        if self._local.node_id not in members:
+        if self._member.node_id not in members:
             return False  # a removed leader transfers leadership anyway
-        own = members[self._local.node_id].rank
-        wanted = self._space.better_leaders(self._local.node_id, now) or {
+        own = members[self._member.node_id].rank
+        wanted = self._space.better_leaders(self._member.node_id, now) or {
             node_id
             for node_id, one in members.items()
             if one.rank > own and not self._space.better_leaders(node_id, now)
@@ -184,7 +184,7 @@ class MemberChanges:
 
     def _record_announcements(self, now: float) -> bool:
         """Write changes that members have announced, such as addresses, into the configuration."""
-        present, reported = self._local.raft.configuration, self._peer_handshake.members()
+        present, reported = self._member.raft.configuration, self._peer_handshake.members()
         if reported == present.members:
             return False
         moved = [
@@ -200,7 +200,7 @@ class MemberChanges:
         All members must support them. Feature levels that would prevent a rollback to an earlier
         release are left to `raise_levels_to`. Returns whether a change was proposed.
         """
-        return self._raise_to(self._local.multiplexer.directory.types.automatic_levels, now)
+        return self._raise_to(self._member.multiplexer.directory.types.automatic_levels, now)
 
     def raise_levels_to(self, wanted: Levels, now: float, news: str) -> None:
         """Raise the feature level and machine versions towards `wanted`, logging `news` on a
@@ -209,12 +209,12 @@ class MemberChanges:
         Each rises only as far as all members support. Nothing happens unless this leader is ready
         and the previous configuration change has committed.
         """
-        automatic = self._local.multiplexer.directory.types.automatic_levels
+        automatic = self._member.multiplexer.directory.types.automatic_levels
         if self._is_settled() and self._raise_to(higher(automatic, wanted), now):
             self._log_change(news, 0)
 
     def _raise_to(self, wanted: Levels, now: float) -> bool:
-        present = self._local.raft.configuration
+        present = self._member.raft.configuration
         levels = higher(present.levels, self._member_types.known_by_all(wanted))
         calls = self._member_types.calls_due(present.calls, levels)
         if levels == present.levels and calls == present.calls:
@@ -241,11 +241,11 @@ class MemberChanges:
         This happens only if `replace_after_s` is set and the fault has lasted that long. The
         learner must have caught up. Returns whether a change was proposed.
         """
-        timeout_s = self._local.config.replace_after_s
+        timeout_s = self._member.config.replace_after_s
         if not timeout_s:
             return False
-        present = self._local.raft.configuration
-        progress, members = self._local.raft.status()["progress"], present.members
+        present = self._member.raft.configuration
+        progress, members = self._member.raft.status()["progress"], present.members
         planned = {info.replaces for info in members.values()}
         lost: dict[NodeId, str] = {}
         for node_id in sorted(present.voters - planned):
@@ -272,7 +272,7 @@ class MemberChanges:
 
     def _advance_learners(self, now: float) -> bool:
         """Finish the joins and promotions of caught-up learners, or abandon one that is stuck."""
-        raft = self._local.raft
+        raft = self._member.raft
         present = raft.configuration
         infos = {i: present.members[i] for i in sorted(present.learners)}
         joining = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
@@ -304,13 +304,13 @@ class MemberChanges:
 
     def _is_caught_up(self, known: Mapping[str, Any]) -> bool:
         # Require a recent heartbeat response: a member that has just died must not gain a vote.
-        silent_max_s = 2 * self._local.config.raft.heartbeat_s
+        silent_max_s = 2 * self._member.config.raft.heartbeat_s
         is_responding = known.get("silent_s", math.inf) <= silent_max_s
         return is_responding and bool(known["match_index"] >= self._mark[1])
 
     def _is_stuck(self, node_id: NodeId, known: Mapping[str, Any], now: float) -> bool:
         """Return whether a learner has made no progress in catching up for CATCH_UP_TIMEOUT_S."""
-        lag = self._local.raft.last_index - known.get("match_index", 0)
+        lag = self._member.raft.last_index - known.get("match_index", 0)
         catch_up = self._catch_ups.get(node_id)
         sending = self._sender.status().get(node_id)
         # A snapshot counts as progress only once the learner is receiving it.
@@ -323,7 +323,7 @@ class MemberChanges:
     def _begin(self, target: Configuration, text: str, now: float, about: int = 0) -> bool:
         """Propose an automatic change and log `text`. Return whether Raft accepted the change."""
         try:
-            self._local.raft.change_members(target, self._local.raft.configuration.index, now)
+            self._member.raft.change_members(target, self._member.raft.configuration.index, now)
         except FolkmootError:
             return False  # the next turn decides again from the new state
         self._log_change(text, about)
@@ -332,8 +332,8 @@ class MemberChanges:
     def _log_change(self, text: str, about: int) -> None:
         if not text:
             return
-        self.news.append((self._local.multiplexer.time, about, text))
-        self._local.trace(MemberNews(text))
+        self.news.append((self._member.multiplexer.time, about, text))
+        self._member.trace(MemberNews(text))
 
     # -- requested changes -------------------------------------------------------------------------
 
@@ -346,7 +346,7 @@ class MemberChanges:
         includes it has committed, the result is its bootstrap data.
         """
         self._peer_handshake.check_leader()
-        present = self._local.raft.configuration
+        present = self._member.raft.configuration
         lacks = self.lacking(levels, calls)
         if lacks:
             raise BadCommand(f"{lacks}: start the joining server like the existing members")
@@ -361,7 +361,7 @@ class MemberChanges:
         moved = [i for i in known if i not in same and present.members[i].is_new]
         if known and not moved:
             return (
-                self._welcome(known[0]) if self._local.raft.commit_index >= present.index else None
+                self._welcome(known[0]) if self._member.raft.commit_index >= present.index else None
             )
         if not self._is_settled():
             return None
@@ -406,7 +406,7 @@ class MemberChanges:
             members={**base.members, node_id: info},
             last_id=node_id,
         )
-        self._local.raft.change_members(target, present.index, now)
+        self._member.raft.change_members(target, present.index, now)
         place = f" in the place of member {info.replaces}" if info.replaces else ""
         self._log_change(f"member {node_id} at {info.peer_address} joins{place}", node_id)
         return None
@@ -416,8 +416,8 @@ class MemberChanges:
         return {
             "node_id": node_id,
             "cluster_id": self._lifecycle.cluster_id,
-            "cluster": self._local.config.cluster,
-            "limits": replicated_limits(self._local.config.limits),
+            "cluster": self._member.config.cluster,
+            "limits": replicated_limits(self._member.config.limits),
             "levels": dict(self._lifecycle.first_levels()),
             "succeeds": self._lifecycle.succeeds,
         }
@@ -428,7 +428,7 @@ class MemberChanges:
         `levels` holds the feature level and state machine versions that the server supports, and
         `calls` identifies the commands that its state machines have.
         """
-        types, present = self._member_types, self._local.raft.configuration
+        types, present = self._member_types, self._member.raft.configuration
         return lacking(present.levels, levels) or types.lacking(present.calls, calls)
 
     def remove(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
@@ -488,10 +488,10 @@ class MemberChanges:
             self._check_majority(target.voters, now)
             # If the request is based on an outdated configuration, do not wait for the voters:
             # `change_members` below refuses it.
-            is_current = after == self._local.raft.configuration.index
+            is_current = after == self._member.raft.configuration.index
             if is_current and not self._have_responded(target.voters, now):
                 return None
-        batch = self._local.raft.change_members(target, after, now)
+        batch = self._member.raft.change_members(target, after, now)
         self._log_change(news[1], news[0])
         return batch.first_index
 
@@ -501,7 +501,7 @@ class MemberChanges:
         Raises if this server does not lead, the member is unknown, or the configuration is joint.
         """
         self._peer_handshake.check_leader()
-        present = self._local.raft.configuration
+        present = self._member.raft.configuration
         if node_id not in present.members:
             raise BadCommand(f"there is no member {node_id}: members are {sorted(present.members)}")
         if present.is_joint:
@@ -540,28 +540,28 @@ class MemberChanges:
 
         Call it again until they have: a member that died a moment ago still looks alive.
         """
-        timeout_s = self._local.config.raft.election_timeout_s
+        timeout_s = self._member.config.raft.election_timeout_s
         if self._quorum_check.voters != voters or now - self._quorum_check.at > timeout_s:
             self._quorum_check = _QuorumCheck(voters, now)
-        progress = self._local.raft.status()["progress"]
+        progress = self._member.raft.status()["progress"]
         # `answered_at` is when the acknowledged message was sent. The reply's arrival time would
         # prove nothing, because the reply may already have been in flight.
         answered = {
             i for i, known in progress.items() if known["answered_at"] > self._quorum_check.at
         }
-        answered.add(self._local.node_id)
+        answered.add(self._member.node_id)
         answered &= self.progress.confirmed(now)
-        sets = voters, self._local.raft.configuration.voters
+        sets = voters, self._member.raft.configuration.voters
         return all(2 * len(one & answered) > len(one) for one in sets)
 
     def _responding(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Filter `members` to this server and those that responded within an election timeout."""
-        progress = self._local.raft.status()["progress"]
-        timeout_s = self._local.config.raft.election_timeout_s
+        progress = self._member.raft.status()["progress"]
+        timeout_s = self._member.config.raft.election_timeout_s
         return [
             node_id
             for node_id in members
-            if node_id == self._local.node_id
+            if node_id == self._member.node_id
             or (
                 (node_id in progress and progress[node_id]["is_heard"])
                 and progress[node_id]["silent_s"] < timeout_s

@@ -129,7 +129,7 @@ class Founding:
         """Whether this server is the only initial member."""
         return not self._others
 
-    def heard(self, theirs: Introduction) -> None:
+    def on_received(self, theirs: Introduction) -> None:
         """Record another initial member's introduction, unless a later one is already known."""
         before = self._heard.get(theirs.node_id)
         # Two links can deliver introductions out of order, but a member's state only advances.

@@ -71,10 +71,10 @@ class PeerHandshake:
     """Builds this server's handshake frames, and verifies and records those of other members."""
 
     def __init__(self, local: LocalMember, lifecycle: MemberLifecycle) -> None:
-        self._local = local
+        self._member = local
         self._lifecycle = lifecycle
         identity = self._lifecycle.identity
-        config, own = self._local.config, self._local.config.member()
+        config, own = self._member.config, self._member.config.member()
         self.own = MemberInfo(
             own.peer_address,
             own.client_address,
@@ -97,8 +97,8 @@ class PeerHandshake:
 
         Raises ConfigError if the cluster has registered a different name for this member.
         """
-        node_id = self._local.node_id
-        known = self._local.raft.configuration.certificate_of(node_id)
+        node_id = self._member.node_id
+        known = self._member.raft.configuration.certificate_of(node_id)
         if known not in ("", certificate):
             raise ConfigError(
                 f"tls.directory has the certificate of {certificate}, but member {node_id} is "
@@ -117,8 +117,8 @@ class PeerHandshake:
     def welcome(self) -> bytes:
         """Return the WELCOME frame, which includes this server's state machines and limits."""
         own = self._lifecycle.identity
-        announced = self._introduction() | self._local.multiplexer.directory.machines()
-        announced["limits"] = replicated_limits(self._local.config.limits)
+        announced = self._introduction() | self._member.multiplexer.directory.machines()
+        announced["limits"] = replicated_limits(self._member.config.limits)
         who = PROTOCOL_VERSION, own.cluster_id, own.node_id
         return encode(FrameType.WELCOME, *who, *self.leader_fields(), announced)
 
@@ -131,8 +131,8 @@ class PeerHandshake:
             **({"machines": reported.machines} if reported.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
             "receipts": True,  # see core/server/link_monitor.py
-            "started_at": self._local.started_at,
-            "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
+            "started_at": self._member.started_at,
+            "election_timeout_ms": int(1000 * self._member.config.raft.election_timeout_s),
         }
 
     # -- incoming frames ---------------------------------------------------------------------------
@@ -193,12 +193,12 @@ class PeerHandshake:
         True if that member has a lower ID, and so joined earlier, and is either missing from the
         configuration or listed at this server's address.
         """
-        if type(node_id) is not int or not 0 < node_id < self._local.node_id:
+        if type(node_id) is not int or not 0 < node_id < self._member.node_id:
             return False
-        members = self._local.raft.configuration.members
+        members = self._member.raft.configuration.members
         if (known := members.get(NodeId(node_id))) is None:
             return True
-        own = members.get(self._local.node_id, self.own)
+        own = members.get(self._member.node_id, self.own)
         return known.peer_address == own.peer_address
 
     def heard_welcome(
@@ -215,7 +215,7 @@ class PeerHandshake:
         # Compare limits only once both sides have finished bootstrapping. Until then `Founding`
         # reports differing limits, and needs the link to stay open.
         if met.is_up:
-            check_peer_limits(met.node_id, self._local.config.limits, announced.get("limits", {}))
+            check_peer_limits(met.node_id, self._member.config.limits, announced.get("limits", {}))
         return self._record(met)
 
     def _check_sender(
@@ -228,10 +228,10 @@ class PeerHandshake:
         if info.certificate != identity:
             raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
         if cluster_id != self._lifecycle.cluster_id:
-            if self._local.raft.committed_configuration.is_retired(identity):
+            if self._member.raft.committed_configuration.is_retired(identity):
                 raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
             return  # the link cannot come up without a common cluster ID: see `_meet`
-        if self._local.raft.committed_configuration.has_left(theirs.node_id):
+        if self._member.raft.committed_configuration.has_left(theirs.node_id):
             raise self._no_member(theirs.node_id)
         self.check_certificate(theirs.node_id, identity)
 
@@ -241,7 +241,7 @@ class PeerHandshake:
         If the member has no registered certificate, any is accepted except a removed member's. The
         cluster has then just formed or enabled TLS, and the leader is about to register them.
         """
-        raft, own = self._local.raft, self._local.node_id
+        raft, own = self._member.raft, self._member.node_id
         present = raft.configuration
         # A joining server may still have an outdated configuration, so it cannot check.
         if identity is None or own > present.last_id:
@@ -257,11 +257,11 @@ class PeerHandshake:
         # A server with a leader learns of new members through the log, so it can refuse unknown
         # ones. A sole voter stops instead: see `MemberLifecycle.stop_as_stale`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
-        if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
+        if is_unknown and raft.is_led(self._member.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
         # Only a sole voter applies the access rules here. With several voters, this server's copy
         # of the rules may be stale, and could make it refuse its own leader.
-        is_shut_out = self._local.multiplexer.sessions.policy.shuts_out(identity)
+        is_shut_out = self._member.multiplexer.sessions.policy.shuts_out(identity)
         if is_unknown and is_shut_out and present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: a rule denies it everything")
 
@@ -270,7 +270,7 @@ class PeerHandshake:
             self.announced[met.node_id] = met.info
             timeout_ms = met.details.get("election_timeout_ms")
             if type(timeout_ms) is int:
-                self._local.raft.state.timeouts[met.node_id] = timeout_ms / 1000
+                self._member.raft.state.timeouts[met.node_id] = timeout_ms / 1000
         return met
 
     @staticmethod
@@ -308,12 +308,12 @@ class PeerHandshake:
         If so, an introduction without the cluster's ID is merely stale: a newer one overtook it on
         another link.
         """
-        known = self._local.raft.configuration.members.get(theirs.node_id)
+        known = self._member.raft.configuration.members.get(theirs.node_id)
         return known is not None and known.directory_id == theirs.directory_id
 
     def _check_member(self, theirs: Introduction) -> None:
         """Refuse a server from another cluster, a removed member, or a wrong data directory."""
-        own, raft = self._lifecycle.identity, self._local.raft
+        own, raft = self._lifecycle.identity, self._member.raft
         node_id, present = theirs.node_id, raft.configuration
         if theirs.cluster_id != own.cluster_id:
             raise RemoteProtocolError(
@@ -337,7 +337,7 @@ class PeerHandshake:
 
     def _no_member(self, node_id: NodeId) -> NotAMember:
         """Return the refusal for a former member."""
-        if node_id in self._local.raft.committed_configuration.abandoned:
+        if node_id in self._member.raft.committed_configuration.abandoned:
             return abandoned(f"member {node_id} did not catch up", "its peer address")
         return NotAMember(f"member {node_id} has been removed from this cluster")
 
@@ -349,7 +349,7 @@ class PeerHandshake:
 
     def change(self, *, is_drained: bool) -> bytes:
         """Update this server's `MemberInfo`, and return the INFO frame that announces it."""
-        self.own = self.announced[self._local.node_id] = attrs.evolve(
+        self.own = self.announced[self._member.node_id] = attrs.evolve(
             self.own, is_drained=is_drained
         )
         return encode_frame(INFO, pack(self.own.encode()))
@@ -380,7 +380,7 @@ class PeerHandshake:
         The configuration alone can be stale: a leader must first record each announcement, and this
         server may need a snapshot before it receives that entry.
         """
-        known = self._local.raft.configuration.members
+        known = self._member.raft.configuration.members
         # Cache the result, because thousands of clients may connect at once.
         if (known, self.announced) != self._members_from:
             self._members_from, self._members = (
@@ -395,7 +395,7 @@ class PeerHandshake:
         Returns (0, "") if no leader is known, or if the leader was removed and is about to step
         down.
         """
-        leader, members = self._local.raft.leader, self._local.raft.configuration.members
+        leader, members = self._member.raft.leader, self._member.raft.configuration.members
         if leader is None or leader not in members:
             return (0, "")
         return (leader, self.members()[leader].client_address)
@@ -403,9 +403,9 @@ class PeerHandshake:
     def check_leader(self) -> None:
         """Raise NotLeader, which names the current leader, unless this server leads."""
         leader, address = self.leader_fields()
-        if self._local.raft.role is not Role.LEADER:
+        if self._member.raft.role is not Role.LEADER:
             raise NotLeader(
-                f"server {self._local.node_id} is not the leader; "
+                f"server {self._member.node_id} is not the leader; "
                 f"the leader is {leader or 'unknown'} at {address or '-'}"
             )
 

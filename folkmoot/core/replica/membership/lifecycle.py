@@ -89,7 +89,7 @@ class MemberLifecycle:
         peers: PeerPort,
         on_founded: Callable[[], None],
     ) -> None:
-        self._local = local
+        self._member = local
         self._storage = storage
         self._peers = peers
         self._on_founded = on_founded
@@ -104,7 +104,7 @@ class MemberLifecycle:
         self._reminder: Reminder | None = None
         self._begins_at: float | None = None
         """The earliest time at which bootstrapping may proceed. See ALONE_S and CLAIM_S."""
-        has_members = identity.node_id in self._local.raft.configuration.members
+        has_members = identity.node_id in self._member.raft.configuration.members
         self._joined_at = None if self.founding or has_members else math.inf
         """When this joining server last had a leader, or started waiting for one. It is infinite
         before the first turn, and None if the server already knows the members.
@@ -131,7 +131,7 @@ class MemberLifecycle:
                 f"member {theirs.node_id} belongs to cluster {theirs.cluster_id.hex()}, and this "
                 "server has not formed a cluster yet"
             )
-        self.founding.heard(theirs)
+        self.founding.on_received(theirs)
 
     def claimed(self, theirs: Introduction, member: object) -> None:
         """Delay bootstrapping if another cluster has contacted this server as one of its members.
@@ -141,7 +141,7 @@ class MemberLifecycle:
         `refused`.
         """
         if theirs.is_founded and theirs.cluster_id != self.identity.cluster_id:
-            self._begins_at = self._local.clock() + CLAIM_S
+            self._begins_at = self._member.clock() + CLAIM_S
             if not self.claim:
                 self._set_claim(
                     f"cluster {theirs.cluster_id.hex()} still lists it as member {member!r:.20}. "
@@ -169,7 +169,7 @@ class MemberLifecycle:
         learner. A server that is bootstrapping from a backup waits instead of stopping, because the
         old cluster may still run for a while.
         """
-        voters = self._local.raft.configuration.voters
+        voters = self._member.raft.configuration.voters
         if voters and node_id not in voters:
             return
         is_restored = self.identity.restore_id != NEVER_RESTORED
@@ -230,7 +230,7 @@ class MemberLifecycle:
             self._is_storing = True
             self._storage.post(Adopt(wanted), lambda _: self._stored(wanted))
         elif self._reminder.is_due(now):
-            self._local.trace(WaitingForMembers(self.waiting()))
+            self._member.trace(WaitingForMembers(self.waiting()))
 
     def _notice_silence(self, now: float) -> None:
         """Stop a joining server that has not heard from a leader for JOIN_SILENCE_MAX_S.
@@ -239,9 +239,9 @@ class MemberLifecycle:
         hours.
         """
         assert self._joined_at is not None, "this server is not joining"
-        if self._local.raft.configuration.everyone:
+        if self._member.raft.configuration.everyone:
             self._joined_at = None
-        elif self._joined_at == math.inf or self._local.raft.is_led(now):
+        elif self._joined_at == math.inf or self._member.raft.is_led(now):
             self._joined_at = now
         elif now >= self._joined_at + JOIN_SILENCE_MAX_S:
             self.join_abandoned(f"no member has contacted this server for {JOIN_SILENCE_MAX_S:g} s")
@@ -253,7 +253,7 @@ class MemberLifecycle:
 
     def join_abandoned(self, reason: str) -> None:
         """Make this joining server stop, because the cluster no longer expects it."""
-        self.not_a_member = abandoned(reason, self._local.config.member().peer_address)
+        self.not_a_member = abandoned(reason, self._member.config.member().peer_address)
 
     def first_levels(self) -> Levels:
         """Return the feature level and machine versions that were active before the first entry.
@@ -288,8 +288,8 @@ class MemberLifecycle:
         self.identity = founding.identity = identity
         if identity.is_founded:
             self.founding, self.claim = None, ""
-            self._local.trace(ClusterFounded(identity.cluster_id))
+            self._member.trace(ClusterFounded(identity.cluster_id))
             configuration = Bootstrap.decode(identity.bootstrap).configuration
-            self._local.raft.begin(configuration, self._local.clock())
+            self._member.raft.begin(configuration, self._member.clock())
             self._on_founded()
         self._peers.greet()

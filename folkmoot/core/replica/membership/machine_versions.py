@@ -95,7 +95,7 @@ class MemberTypes:
         self._levels, self._active_calls = present.levels, present.calls or self._own
         self._compare()
 
-    def heard(
+    def on_received(
         self, node_id: NodeId, versions: Mapping[str, int], shapes: Shapes | None = None
     ) -> None:
         """Record a member's highest version of each machine type, and its call signatures."""

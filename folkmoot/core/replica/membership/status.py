@@ -27,7 +27,7 @@ class MemberStatus:
         member_changes: MemberChanges,
         sender: SnapshotSender,
     ) -> None:
-        self._local = local
+        self._member = local
         self._lifecycle = lifecycle
         self._peer_handshake = peer_handshake
         self._member_changes = member_changes
@@ -51,13 +51,13 @@ class MemberStatus:
 
         `sending` describes the snapshot transfers in progress.
         """
-        raft = self._local.raft
+        raft = self._member.raft
         progress = raft.status().get("progress", {})
         members: list[MemberEntry] = []
         reported = self._peer_handshake.members()
         for node_id, info in sorted(raft.configuration.members.items()):
             known = progress.get(node_id, {})
-            is_self = node_id == self._local.node_id
+            is_self = node_id == self._member.node_id
             members.append(
                 {
                     "node_id": node_id,
@@ -80,7 +80,7 @@ class MemberStatus:
 
     def _configuration(self) -> ConfigurationStatus:
         """Describe the active configuration and the recent membership changes."""
-        raft, waiting = self._local.raft, self._lifecycle.waiting()
+        raft, waiting = self._member.raft, self._lifecycle.waiting()
         present = raft.configuration
         return {
             "index": present.index,

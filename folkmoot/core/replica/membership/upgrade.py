@@ -45,7 +45,7 @@ class Upgrade:
         member_changes: MemberChanges,
         post: Post,
     ) -> None:
-        self._local = local
+        self._member = local
         self._peer_handshake = peer_handshake
         self._member_types = member_types
         self._member_changes = member_changes
@@ -59,13 +59,13 @@ class Upgrade:
         Returns that level once this server has applied the change, and None until then.
         """
         self._finish(self._newest, now, "`folkmoot upgrade finish`")
-        applied = self._local.multiplexer.levels
+        applied = self._member.multiplexer.levels
         return level_of(applied, PROGRAM) if higher(applied, self._newest) == applied else None
 
     def request(self, now: float, feature: str) -> None:
         """Ask the leader to activate a feature that a client uses. All members must support it."""
-        leader = self._local.raft.leader
-        if leader is None or leader == self._local.node_id:
+        leader = self._member.raft.leader
+        if leader is None or leader == self._member.node_id:
             self.requested(now, feature)
         else:
             self._post(leader, encode_finish_upgrade(feature))
@@ -76,14 +76,14 @@ class Upgrade:
         The request is ignored unless this server leads, no other configuration change is in
         progress, and all members support that level.
         """
-        directory = self._local.multiplexer.directory
+        directory = self._member.multiplexer.directory
         if level := directory.level_rules.features.get(feature):
             with suppress(FolkmootError):  # the client asks again
                 self._finish(directory.types.levels_at(level), now, f"the first use of {feature}")
 
     def _finish(self, wanted: Levels, now: float, cause: str) -> None:
         self._peer_handshake.check_leader()
-        present = self._local.raft.configuration.levels
+        present = self._member.raft.configuration.levels
         if higher(present, wanted) == present:
             return
         if obstacle := self._member_types.obstacle(wanted):
@@ -95,7 +95,7 @@ class Upgrade:
     def status(self) -> UpgradeSection:
         """Return this part of the server's status."""
         # Use the latest configuration: even uncommitted, it stops an earlier release from starting.
-        present = self._local.raft.configuration.levels
+        present = self._member.raft.configuration.levels
         level = level_of(present, PROGRAM)
         is_finished = higher(present, self._newest) == present
         return {

@@ -80,7 +80,7 @@ class Backlog:
         outstanding: OutstandingCommands,
         meter: WorkMeter,
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._outstanding = outstanding
         self.meter = meter
@@ -115,7 +115,7 @@ class Backlog:
     def turn(self, now: float, dispatch: Dispatch) -> None:
         """Handle each client's share of frames, until the turn's budget is spent."""
         self.meter.work = 0
-        ends_at, clock = now + TURN_S, self._local.clock
+        ends_at, clock = now + TURN_S, self._member.clock
         for count, connection in enumerate(list(self.waiting), 1):
             if self.meter.work >= TURN or (
                 count % _CLIENTS_PER_CLOCK_CHECK == 0 and clock() >= ends_at

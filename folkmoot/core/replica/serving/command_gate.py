@@ -75,7 +75,7 @@ class CommandGate:
         shortage: Callable[[float], Shortage | None],
         meter: WorkMeter,
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._outstanding = outstanding
         self._access_control = access_control
@@ -112,11 +112,11 @@ class CommandGate:
                 return
         group = Group(Kind.COMMANDS, count, body, operations)
         # Authorize first, because other errors could reveal information to a denied client.
-        if self._local.multiplexer.sessions.policy.is_active:
+        if self._member.multiplexer.sessions.policy.is_active:
             group = self._access_control.sift(connection, group, now)
-        group = admitted(group, self._local.multiplexer, self._member_types)
+        group = admitted(group, self._member.multiplexer, self._member_types)
         if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
-            state = self._local.multiplexer
+            state = self._member.multiplexer
             if records := wrong_codecs(group.decoded, first, state.directory):
                 refusal = encode_refusal(state.index, records)
                 self._refuse(connection, first, CodecMismatch.code, refusal)
@@ -124,10 +124,10 @@ class CommandGate:
         shortage = self._shortage(now)
         if shortage is not None:
             is_new = low_water >= connection.resumed_at
-            session = self._local.multiplexer.sessions.get(session_id)
+            session = self._member.multiplexer.sessions.get(session_id)
             opened, sequence = ({}, 0) if session is None else (session.opened, session.sequence)
             is_freeing = partial(
-                self._local.multiplexer.directory.is_freeing,
+                self._member.multiplexer.directory.is_freeing,
                 opened=opened,
                 opening=set(),
                 may_come=not is_new or first > sequence + 1,
@@ -138,8 +138,8 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
-        if (loss := self._local.log_loss()) and self._local.is_alone:
-            group = without_writes(connection, group, self._local.multiplexer.directory, loss)
+        if (loss := self._member.log_loss()) and self._member.is_alone:
+            group = without_writes(connection, group, self._member.multiplexer.directory, loss)
         if self._feature_gate.is_needed:
             group = self._feature_gate.sift(connection, group, now)
         if group.count < count:
@@ -181,7 +181,7 @@ class CommandGate:
         can apply many commands. Otherwise its client is disconnected after ACKNOWLEDGE_S.
         """
         for session_id, since in list(self._outstanding.held.items()):
-            sessions = self._local.multiplexer.sessions
+            sessions = self._member.multiplexer.sessions
             session = sessions.get(session_id)
             assert session is not None, f"session {session_id} has ended, but is still held"
             bytes_max = sessions.kept.bound(self._limits.session_result_bytes_max)
@@ -207,7 +207,7 @@ class CommandGate:
             raise RemoteProtocolError(f"COMMANDS from sequence {first} again, expected {expected}")
         if connection.refused_from:
             return False
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         if session is None or first > session.sequence + 1:
             raise RemoteProtocolError(f"COMMANDS from sequence {first}, expected {expected}")
         self._outstanding.skip_to(session_id, first)
@@ -224,14 +224,14 @@ class CommandGate:
         outstanding = self._outstanding
         if unacknowledged > window:
             return (
-                f"server {self._local.node_id}: {unacknowledged} commands of this session "
+                f"server {self._member.node_id}: {unacknowledged} commands of this session "
                 "would have unacknowledged results, but the limit is "
                 f"{window} (session_window): wait for earlier commands to finish"
             )
         if outstanding.is_full(session_id, size_bytes):
             return (
-                f"server {self._local.node_id}: cannot accept {size_bytes} bytes of commands while "
-                f"{outstanding.size_bytes} bytes wait for the log (pending_bytes_max is "
+                f"server {self._member.node_id}: cannot accept {size_bytes} bytes of commands "
+                f"while {outstanding.size_bytes} bytes wait for the log (pending_bytes_max is "
                 f"{outstanding.bytes_max}): acknowledge this session's results, and try again later"
             )
         return None

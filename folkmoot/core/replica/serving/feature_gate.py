@@ -129,7 +129,7 @@ class FeatureGate:
     def __init__(
         self, local: LocalMember, members: MemberTypes, upgrade: Upgrade, read_gate: ReadGate
     ) -> None:
-        self._local = local
+        self._member = local
         self._members = members
         self._upgrade = upgrade
         self._read_gate = read_gate
@@ -145,7 +145,7 @@ class FeatureGate:
 
         The rest of the frame is deferred.
         """
-        state, self.warning = self._local.multiplexer, ""
+        state, self.warning = self._member.multiplexer, ""
         active_level = level_of(state.levels, PROGRAM)
         self.is_needed = active_level < PROGRAM_LEVEL
         if not self.is_needed or not state.directory.level_rules.may_apply(
@@ -173,7 +173,7 @@ class FeatureGate:
         session's earlier commands or for a higher feature level.
         """
         session_id, first, low_water, _ = COMMANDS_HEADER.unpack_from(group.payload)
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         if session is None:
             return
         # Avoid deferring a frame that was resent after a resume: this server has just caught up,
@@ -202,7 +202,7 @@ class FeatureGate:
 
         If it uses a feature that all members support, request the upgrade and return None instead.
         """
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         types, levels = state.directory.types, state.directory.level_rules.features
         markers = 1 if len(operations) > 1 else 0
         try:
@@ -242,7 +242,7 @@ class FeatureGate:
             return True
 
         def caught_up() -> None:
-            connection.current_until = self._local.clock() + CURRENT_S
+            connection.current_until = self._member.clock() + CURRENT_S
 
         self._read_gate.when_current(PendingRead(connection, 0, 0, 0, 0, b"", 0, then=caught_up))
         connection.current_for, connection.current_until = last, math.inf

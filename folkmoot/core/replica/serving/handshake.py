@@ -45,7 +45,7 @@ class ClientHandshake:
         access_control: AccessControl,
         meter: WorkMeter,
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._lifecycle = lifecycle
         self._peer_handshake = peer_handshake
@@ -103,12 +103,12 @@ class ClientHandshake:
 
     def _welcome_frame(self, token_identity: str) -> bytes:
         # Round the session count up to a power of two, so that the cached frame rarely changes.
-        sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
+        sessions = 1 << len(self._member.multiplexer.sessions).bit_length()
         leader, others = self._peer_handshake.leader_fields(), self._others()
         cache_key = (self._lifecycle.cluster_id, *leader, sessions, others, token_identity)
         if self._welcome[0] != cache_key:
-            limits = limits_for_clients(self._local.config.limits) | {
-                "cluster": self._local.config.cluster,
+            limits = limits_for_clients(self._member.config.limits) | {
+                "cluster": self._member.config.cluster,
                 "members": others,
                 "succeeds": self._lifecycle.succeeds,
                 "sessions": sessions,
@@ -124,9 +124,9 @@ class ClientHandshake:
                 limits["identity"] = token_identity
             # Extra keep-alives guard against network failures, so the clients of an embedded server
             # are given no budget for them.
-            if not self._local.config.is_embedded:
+            if not self._member.config.is_embedded:
                 limits["keep_alives_per_s"] = KEEP_ALIVES_PER_S
-            fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
+            fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._member.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)
             self._welcome = (cache_key, frame)
         return self._welcome[1]
@@ -134,7 +134,7 @@ class ClientHandshake:
     def _others(self) -> list[str]:
         """Return the client addresses of the other members."""
         members = sorted(self._peer_handshake.members().items())
-        return [one.client_address for node_id, one in members if node_id != self._local.node_id]
+        return [one.client_address for node_id, one in members if node_id != self._member.node_id]
 
     def members_changed(self) -> None:
         """Send all clients the current addresses of the other members."""

@@ -55,7 +55,7 @@ class InstantReads:
         counts: Counts,
         timings: Timings,
     ) -> None:
-        self._local = local
+        self._member = local
         self._answers = answers
         self._access_control = access_control
         self._timer = timer
@@ -65,7 +65,7 @@ class InstantReads:
 
     def answer(self, connection: ClientConnection, body: bytes) -> bool:
         """Answer a READ frame and return True, or return False without any effect on the client."""
-        local, answers = self._local, self._answers
+        local, answers = self._member, self._answers
         raft, index = local.raft, local.multiplexer.index
         if (
             not raft.state.configuration.is_alone(local.node_id)
@@ -114,7 +114,7 @@ class InstantReads:
         return frame.encode(READ_RESULTS, request_id, index)
 
     def _account(self, connection: ClientConnection, began: float) -> None:
-        now = self._local.clock()
+        now = self._member.clock()
         took_s = now - began
         self._busy_s += took_s
         self._counts.busy_s += took_s

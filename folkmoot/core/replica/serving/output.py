@@ -61,7 +61,7 @@ class ClientOutput:
         timings: Timings,
         on_current: Callable[[PendingRead], None],
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._reads = reads
         self._access_control = access_control
@@ -90,11 +90,11 @@ class ClientOutput:
         are_reads_left = self._are_reads_left and reads.count > 0 and reads.may_be_due
         return bool(self.ready or self.unflushed or are_reads_left)
 
-    def news(self, connection: ClientConnection) -> None:
+    def mark_pending(self, connection: ClientConnection) -> None:
         """Mark a connection as possibly having output to send."""
         self.ready[connection] = None
 
-    def has_room(self, connection: ClientConnection) -> None:
+    def resume_output(self, connection: ClientConnection) -> None:
         """Resume output for a connection whose full link has drained."""
         if connection in self._table.connections:
             self._full_bytes -= self._full.pop(connection, 0)
@@ -149,14 +149,14 @@ class ClientOutput:
 
         A small read, such as a liveness probe, thus does not wait for a large one to finish.
         """
-        multiplexer = self._local.multiplexer
+        multiplexer = self._member.multiplexer
         read = connection.due_reads[0]
         query: Query = multiplexer.query
         if connection.identity or self._has_custom_machines:
             query = partial(self._access_control.query, connection)
-        timings, began = self._timings, self._local.clock()
+        timings, began = self._timings, self._member.clock()
         frame = read.next_frame(query, multiplexer.index, self._check_deadline)
-        now = self._local.clock()
+        now = self._member.clock()
         if now - began >= DELAY_MIN_S:
             timings.delayed(Delay.ANSWERING, began, now)
         connection.due_reads.popleft()
@@ -170,7 +170,7 @@ class ClientOutput:
 
     def _check_deadline(self) -> bool:
         """Return whether TURN_S has passed since the first call in this turn."""
-        now = self._local.clock()
+        now = self._member.clock()
         if not self._ends_at:
             self._ends_at = now + TURN_S
         self._is_late = now >= self._ends_at
@@ -178,10 +178,10 @@ class ClientOutput:
 
     def _take_due_reads(self) -> None:
         """Move the reads that can now be evaluated to their connections, or run their callbacks."""
-        multiplexer, reads = self._local.multiplexer, self._reads
+        multiplexer, reads = self._member.multiplexer, self._reads
         if reads.leased:
             reads.resolve_leased(
-                multiplexer.index, is_valid=self._local.raft.lease_valid(self._local.clock())
+                multiplexer.index, is_valid=self._member.raft.lease_valid(self._member.clock())
             )
         due = reads.due(multiplexer.index, RESUMED_MAX)
         self._are_reads_left = len(due) == RESUMED_MAX
@@ -213,7 +213,7 @@ class ClientOutput:
             if connection.link.is_full and connection in self._table.connections:
                 self._note_full(connection)  # only for connections that are still open
             if done % _WRITES_PER_CLOCK_CHECK == 0:
-                now = self._local.clock()
+                now = self._member.clock()
                 ends_at = ends_at or now + TURN_S
                 if now >= ends_at:
                     break
@@ -235,7 +235,7 @@ class ClientOutput:
         unsent_bytes = connection.link.unsent_bytes
         self._full_bytes += unsent_bytes - self._full.get(connection, 0)
         self._full[connection] = unsent_bytes
-        limit = self._memory.output_limit(self._local.config.limits.unsent_bytes_max)
+        limit = self._memory.output_limit(self._member.config.limits.unsent_bytes_max)
         while self._full_bytes > limit:
             slowest = next(iter(self._full))
             why = f"{self._full_bytes} bytes are buffered for clients, and the limit is {limit}"

@@ -46,7 +46,7 @@ class ReadGate:
         access_control: AccessControl,
         meter: WorkMeter,
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._reads = reads
         self._access_control = access_control
@@ -55,7 +55,7 @@ class ReadGate:
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Queue a READ frame, or refuse it."""
-        limits = self._local.config.limits
+        limits = self._member.config.limits
         check_count(READ, body, limits.frame_operations_max)
         request_id, level_name, at_least, after_sequence, operations = decode(
             READ, body, self._parts_max
@@ -95,14 +95,14 @@ class ReadGate:
             connection.send(FrameType.READ_RESULTS, request_id, 0, [None] * count, errors)
             return
         self.evict_for(read)
-        self._reads.take(read, operations, self._local.config.limits)
+        self._reads.take(read, operations, self._member.config.limits)
         if level is Consistency.SEQUENTIAL:
             sequence = self._sequence_of(connection.session_id)
-            self._reads.add_sequential(read, sequence, self._local.raft.commit_index)
+            self._reads.add_sequential(read, sequence, self._member.raft.commit_index)
         elif (
             level is Consistency.LEASE
-            and self._local.multiplexer.index >= at_least
-            and self._local.raft.lease_valid(now)
+            and self._member.multiplexer.index >= at_least
+            and self._member.raft.lease_valid(now)
         ):
             self._reads.leased.append(read)
         else:
@@ -113,7 +113,7 @@ class ReadGate:
 
         Raises Overloaded if the connection has too many pending reads.
         """
-        reads, limits = self._reads, self._local.config.limits
+        reads, limits = self._reads, self._member.config.limits
         overload = reads.overload(read, limits)
         if overload is not None:
             raise overload
@@ -125,13 +125,13 @@ class ReadGate:
 
         If the session is gone, return _BEYOND_ALL, so that no read waits for its commands.
         """
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         return _BEYOND_ALL if session is None else session.sequence
 
     def release_reads(self, connection: ClientConnection) -> None:
         """Release a connection's reads whose preceding commands were applied, or never will be."""
         sequence = self._sequence_of(connection.session_id)
-        reads, commit_index = self._reads, self._local.raft.commit_index
+        reads, commit_index = self._reads, self._member.raft.commit_index
         reads.session_advanced(connection, sequence, commit_index)
 
     def commands_refused(self, connection: ClientConnection, first: int) -> None:
@@ -145,7 +145,7 @@ class ReadGate:
         The victim is the connection that uses the most, within the origin that uses the most.
         Raises Overloaded if that is the read's own connection.
         """
-        limit, reads = self._local.config.limits.pending_read_bytes_max, self._reads
+        limit, reads = self._member.config.limits.pending_read_bytes_max, self._reads
         if reads.count and reads.size_bytes + read.size_bytes > limit:
             origins: Counter[str] = Counter()
             for one in self._table.connections:

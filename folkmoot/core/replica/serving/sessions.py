@@ -68,7 +68,7 @@ class ClientSessions:
         why_closed: Callable[[], str],
         welcome: Callable[[ClientConnection], None],
     ) -> None:
-        self._local = local
+        self._member = local
         self._table = table
         self._outstanding = outstanding
         self._router = router
@@ -93,7 +93,7 @@ class ClientSessions:
         self._check_open()
         if connection.has_session:
             raise RemoteProtocolError("OPEN_SESSION on a connection that has a session")
-        limits = self._local.config.limits
+        limits = self._member.config.limits
         low, high = (
             int(limits.session_timeout_min_s * 1000),
             int(limits.session_timeout_max_s * 1000),
@@ -140,14 +140,14 @@ class ClientSessions:
         """
         session_id, secret_hash, event_index, first_sequence = resume
         connection.is_resuming = False
-        session = self._local.multiplexer.sessions.get(session_id)
+        session = self._member.multiplexer.sessions.get(session_id)
         if (
             session is None
             or session.is_lease
             or not session.may_resume(connection.identity, connection.token_hash)
             or not hmac.compare_digest(session.secret_hash, secret_hash)
         ):
-            state = self._local.multiplexer
+            state = self._member.multiplexer
             ended = state.journal.ended.get(session_id)
             reason = "unknown"
             if ended is not None and hmac.compare_digest(ended.secret_hash, secret_hash):
@@ -167,10 +167,10 @@ class ClientSessions:
             FrameType.SESSION,
             session_id,
             NO_TIMEOUT_MS if session.witness else session.timeout_ms,
-            self._local.multiplexer.index,
+            self._member.multiplexer.index,
             session.sequence,
         )
-        self._answers.news(connection)
+        self._answers.mark_pending(connection)
         self._renew_resumed(connection)
         if session.token_hash != connection.token_hash:
             # Repeating the open request with the renewed token binds the session to that token.
@@ -187,9 +187,9 @@ class ClientSessions:
         confused with one that is still in flight for an earlier connection, on any server.
         """
         session_id = connection.session_id
-        moment = int(self._local.clock() * 1_000_000)
+        moment = int(self._member.clock() * 1_000_000)
         connection.resume_keep_alive = _SERVER_KEEP_ALIVES + (
-            moment << 8 | self._local.node_id & 0xFF
+            moment << 8 | self._member.node_id & 0xFF
         )
         self._outstanding.keep_alives[session_id] = [session_id, 0, 0, connection.resume_keep_alive]
         self._router.keep_alive(session_id)
@@ -203,9 +203,9 @@ class ClientSessions:
             self._table.closed(older)
         self._disconnected.pop(session_id, None)
         connection.session_id = session_id
-        connection.link.frame_bytes_max = self._local.config.limits.frame_bytes_max
+        connection.link.frame_bytes_max = self._member.config.limits.frame_bytes_max
         connection.delivery = delivery
-        now = self._local.clock()
+        now = self._member.clock()
         connection.write_rate, connection.read_rate = RequestRate(now), RequestRate(now)
         connection.opening = b""
         self._table.by_session[session_id] = connection
@@ -245,7 +245,7 @@ class ClientSessions:
         if connection is not None:
             if connection.blocked_reads:
                 self._read_gate.release_reads(connection)
-            self._answers.news(connection)
+            self._answers.mark_pending(connection)
 
     def session_opened(self, opened: Opened) -> None:
         """Send the outcome of an applied open request, if its client is still connected here."""
@@ -259,7 +259,7 @@ class ClientSessions:
             connection.link.close(opened.refused[1])
             self._table.closed(connection)
             return
-        session = self._local.multiplexer.sessions.get(opened.session_id)
+        session = self._member.multiplexer.sessions.get(opened.session_id)
         if session is not None and not session.may_resume(
             connection.identity, connection.token_hash
         ):
@@ -279,7 +279,7 @@ class ClientSessions:
             FrameType.SESSION,
             opened.session_id,
             NO_TIMEOUT_MS if session is not None and session.witness else opened.timeout_ms,
-            self._local.multiplexer.index,
+            self._member.multiplexer.index,
             sequence,
         )
 
@@ -293,7 +293,7 @@ class ClientSessions:
             if number != connection.resume_keep_alive:
                 return
             number = RESUMED
-        connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
+        connection.put(kept_frame(number, kept.index, len(self._member.multiplexer.sessions)))
 
     def session_ended(self, ended: Ended) -> None:
         """Queue SESSION_ENDED after the last results. The client may then open a new session."""
@@ -307,7 +307,7 @@ class ClientSessions:
             connection.ending = encode(
                 FrameType.SESSION_ENDED, ended.session_id, ended.reason, ended.index
             )
-            self._answers.news(connection)
+            self._answers.mark_pending(connection)
 
     def _report_loss(self, ended: Ended, connection: ClientConnection | None) -> None:
         """Report through the log whether an expired session was disconnected or merely silent."""
@@ -316,9 +316,9 @@ class ClientSessions:
             return
         what, ago_s = SILENT, 0.0
         if connection is None and disconnected_at is not None:
-            what, ago_s = DISCONNECTED, self._local.clock() - disconnected_at
-        node_id, ago_ms = self._local.node_id, round(1000 * ago_s)
-        known = self._local.multiplexer.journal.ended.get(ended.session_id)
+            what, ago_s = DISCONNECTED, self._member.clock() - disconnected_at
+        node_id, ago_ms = self._member.node_id, round(1000 * ago_s)
+        known = self._member.multiplexer.journal.ended.get(ended.session_id)
         if known is None or ago_ms > known.ended_at - known.last_seen + ELSEWHERE_MS:
             return  # the session is forgotten, or was later active on another server
         report = LossReport(ended.session_id, node_id, what, ago_ms, "")
@@ -333,7 +333,7 @@ class ClientSessions:
         if self._table.by_session.get(connection.session_id) is connection:
             del self._table.by_session[connection.session_id]
             self._outstanding.detach(connection.session_id)
-            self._disconnected[connection.session_id] = self._local.clock()
+            self._disconnected[connection.session_id] = self._member.clock()
             if len(self._disconnected) > DISCONNECTED_MAX:
                 del self._disconnected[next(iter(self._disconnected))]
 

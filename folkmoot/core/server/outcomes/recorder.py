@@ -51,7 +51,7 @@ class Recorder:
         fingerprints: Mapping[str, Fingerprint],
         differences: Sequence[Difference],
     ) -> None:
-        self._local, self._store = local, store
+        self._member, self._store = local, store
         self._fingerprints, self._differences = fingerprints, differences
         self._unwritten: list[Outcome] = []
         self._latest: Outcome | None = None
@@ -70,7 +70,7 @@ class Recorder:
         self, batch: Batch, applied: Applied, now: float, digests: Digests | None = None
     ) -> None:
         """Note the batch that was just applied. A replay passes the `digests` that it compared."""
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         if batch.first_index != self._index + 1:  # the member has installed a snapshot
             self._watch_all()
         self._index = batch.last_index
@@ -106,14 +106,14 @@ class Recorder:
         """
         is_needed = self._unwritten and self._unwritten[0][0] <= self._store.durable_index
         if is_needed and (
-            self._snapshot_index is not None or self._local.clock() >= self._retry_at
+            self._snapshot_index is not None or self._member.clock() >= self._retry_at
         ):
             self._write(durably=False)
 
     def save(self) -> None:
         """Take the missing digests, and write all records durably. Raises StorageFull."""
-        if self._changed and self._latest and self._latest[0] == self._local.multiplexer.index:
-            digests = self._take_digests(self._local.clock() + CATCH_UP_S)
+        if self._changed and self._latest and self._latest[0] == self._member.multiplexer.index:
+            digests = self._take_digests(self._member.clock() + CATCH_UP_S)
             self._unwritten.append((*self._latest[:4], digests))
         self._write(durably=True)
 
@@ -132,22 +132,22 @@ class Recorder:
                 if durably:
                     file.sync()
         except StorageFull:
-            self._snapshot_index, self._retry_at = None, self._local.clock() + RETRY_S
+            self._snapshot_index, self._retry_at = None, self._member.clock() + RETRY_S
             raise
         self._snapshot_index, self._unwritten = snapshot_index, []
 
     def _spend_budget(self, now: float) -> Digests:
         saved_s = min((now - self._digests_at) * SHARE, BURST_S)
         digests = self._take_digests(now + saved_s)
-        cost_s = min(self._local.clock() - now, COST_MAX_S)
+        cost_s = min(self._member.clock() - now, COST_MAX_S)
         self._digests_at = now + (cost_s - saved_s) / SHARE
         return digests
 
     def _take_digests(self, until: float) -> Digests:
         """Digest the resource that has waited longest, and then others until the time `until`."""
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         digests: list[tuple[int, bytes]] = []
-        while self._changed and (not digests or self._local.clock() < until):
+        while self._changed and (not digests or self._member.clock() < until):
             number = next(iter(self._changed))
             digests.append((number, digest_of(state, state.directory.resources.get(number))))
             self._watch(number)
@@ -155,7 +155,7 @@ class Recorder:
 
     def _watch_all(self) -> None:
         """Count all custom resources of the current state as unchanged."""
-        state = self._local.multiplexer
+        state = self._member.multiplexer
         self._index = state.index
         self._changed.clear()
         for resource in state.directory.resources.values():
@@ -165,5 +165,5 @@ class Recorder:
     def _watch(self, number: int) -> None:
         """Count a resource as unchanged until its machine is next called."""
         self._changed.pop(number, None)
-        if resource := self._local.multiplexer.directory.resources.get(number):
+        if resource := self._member.multiplexer.directory.resources.get(number):
             resource.invalidate_on_change(self, number)

@@ -250,14 +250,16 @@ class EntryContext(ReadContext):
             is_first_release=self.is_first_release, is_continuation=is_continuation
         )
 
-    def begin_batch(self, first_index: int, time: int, applied: Applied, extra_work: int) -> None:
+    def begin_batch(
+        self, first_index: int, time: int, applied: Applied, work_allowance: int
+    ) -> None:
         """Move to a batch's first entry, reset its counters, and collect output in `applied`."""
         self.index, self.time = first_index, time
         self.audited, self.journal.dropped = applied.audited, applied.dropped
         # Reset the budget and outbox inline. A batch often holds a single write, so extra method
         # calls here would slow down every such write.
         budget, outbox = self.budget, self.outbox
-        budget.used, budget.is_full = -extra_work, False
+        budget.used, budget.is_full = -work_allowance, False
         outbox.first_index, outbox.sent, outbox.dirty = first_index, 0, applied.dirty
         self.faults.failed = applied.failed
 

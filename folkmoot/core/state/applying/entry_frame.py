@@ -62,7 +62,7 @@ class EntryFrame:
     ) -> None:
         self.context = context
         self.applied = Applied()
-        self.extra_work = 0
+        self.work_allowance = 0
         """Extra work units, and extra deadlines, that each batch is allowed beyond its limits.
 
         This is nonzero only to replay a log from before those limits (core/server/migration.py).
@@ -77,7 +77,7 @@ class EntryFrame:
         """Start a batch at this log time, and return the object that collects its output."""
         context = self.context
         self.applied = Applied()
-        context.begin_batch(first_index, time, self.applied, self.extra_work)
+        context.begin_batch(first_index, time, self.applied, self.work_allowance)
         if self._sessions.leases.by_number:
             self.expire_leases()
         if self._deadlines.count_all:
@@ -175,7 +175,9 @@ class EntryFrame:
     def _fire(self, find: Callable[[int, int], list[Due]]) -> None:
         """Fire the deadlines that `find` returns, within the batch's limits."""
         context, deadlines = self.context, self._deadlines
-        due_max = self.extra_work + (FIRST_RELEASE_DUE_MAX if context.is_first_release else DUE_MAX)
+        due_max = self.work_allowance + (
+            FIRST_RELEASE_DUE_MAX if context.is_first_release else DUE_MAX
+        )
         for due in find(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.budget.is_half_full:
                 break  # leave half of the budget for the batch's commands

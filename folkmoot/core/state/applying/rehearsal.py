@@ -43,7 +43,7 @@ class LevelDryRun(TransactionDryRun):
     def __init__(self, state: Multiplexer, session: Session, levels: Levels) -> None:
         deadlines = Deadlines()
         context = _DetachedContext(state.sessions, deadlines, Changes(deadlines), state.limits, {})
-        context.begin_batch(state.index, state.time, Applied(), extra_work=0)
+        context.begin_batch(state.index, state.time, Applied(), work_allowance=0)
         context.act_as(session)
         context.set_epoch(state.epoch)
         context.set_levels(levels)

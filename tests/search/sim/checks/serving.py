@@ -152,10 +152,10 @@ class ServedSoon(Checker):
 
     def _allow_for_slow_server(self, client: SimClient, now: float) -> None:
         """Stop the client's clock while it tolerates twice its server's slowest recent reply."""
-        doubt = client.core.connector.doubt
-        if doubt.is_test_sent and doubt._late_answers:
-            slowest_s = doubt._late_answers[0][1]
-            if DOUBT_S < client.clock.now() - doubt._silent_since < 2 * slowest_s:
+        failure_detector = client.core.connector.failure_detector
+        if failure_detector.is_test_sent and failure_detector._late_answers:
+            slowest_s = failure_detector._late_answers[0][1]
+            if DOUBT_S < client.clock.now() - failure_detector._silent_since < 2 * slowest_s:
                 self._clients[client] = max(self._clients.get(client, 0.0), now - DOUBT_S)
                 self.world.trace.count(SLOW_SERVER)
 

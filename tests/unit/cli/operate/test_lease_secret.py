@@ -41,8 +41,8 @@ OFFLINE = """
 
 
 async def scrape(node):
-    with Conversation(node.server, Caller(LOCAL)) as talk:
-        return metrics.render(await talk.ask("metrics"))
+    with Conversation(node.server, Caller(LOCAL)) as connection:
+        return metrics.render(await connection.ask("metrics"))
 
 
 @pytest.mark.slow

@@ -95,7 +95,7 @@ class Wire:
             client.received(self.number, self.to_client.feed(data), self.pair.world.now)
             self.to_client.frame_bytes_max = client.traffic.limits.send_buffer_bytes_max
         if was_full:
-            self.clients.answers.has_room(self.connection)
+            self.clients.answers.resume_output(self.connection)
 
 
 class Pair:

@@ -149,10 +149,10 @@ def test_commands_that_are_answered_need_no_keep_alive() -> None:
 def test_an_answer_does_not_put_off_the_acknowledgement_of_many_events() -> None:
     client = Driver().ready()
     client.wait(0.1)
-    signs = client.core.signs
-    signs.received_events(10_000, 0)
-    signs.acknowledged(client.now)
-    assert signs.due_at < client.now
+    heartbeats = client.core.heartbeats
+    heartbeats.received_events(10_000, 0)
+    heartbeats.acknowledged(client.now)
+    assert heartbeats.due_at < client.now
 
 
 def test_overload_is_growth_in_periods_in_a_row() -> None:

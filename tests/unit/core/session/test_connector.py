@@ -885,7 +885,7 @@ def test_the_most_advanced_trial_replaces_a_lost_connection(is_welcomed):
     older.is_connected, newer.is_connected, older.node_id = True, is_welcomed, int(is_welcomed)
     client.lose()
     assert connector.current is older
-    assert connector.doubt.due_at < client.now + MOST_S
+    assert connector.failure_detector.due_at < client.now + MOST_S
 
 
 def test_closing_disconnects_all_trials_with_its_reason():

@@ -162,7 +162,7 @@ ACTIVITIES = {
     "command": lambda client: client.do(client.target()),
     "read": lambda client: client.read(client.target(), Consistency.LINEARIZABLE),
     "admin request": lambda client: client.core.ask(AdminRequest("status", ())),
-    "doubt": lambda client: client.core.connector.doubt.ask(client.now),
+    "doubt": lambda client: client.core.connector.failure_detector.ask(client.now),
     "suspension": lambda client: client.core.suspend("no heartbeat"),
 }
 
@@ -177,7 +177,7 @@ def test_a_session_is_idle_only_without_activity(activity):
 
 def test_a_loan_lasts_until_the_session_has_work():
     core = Driver().ready().core
-    assert SessionLoan(core).until == core.signs.due_at
+    assert SessionLoan(core).until == core.heartbeats.due_at
 
 
 def test_a_lent_request_must_define_both_endings():
@@ -285,7 +285,7 @@ def test_an_adopted_read_precedes_what_was_queued_meanwhile():
     client.read(target, Consistency.LINEARIZABLE)
     client.issue(target)
     request.adopt(query, client.now)
-    assert client.core.connector.doubt.due_at < client.now + 1
+    assert client.core.connector.failure_detector.due_at < client.now + 1
     client.receive(FrameType.READ_RESULTS, 1, INDEX, [3], None)
     assert client.answers[-1] is query
     assert [kind for kind, _ in client.sent] == [FrameType.COMMANDS, FrameType.READ]
@@ -293,19 +293,19 @@ def test_an_adopted_read_precedes_what_was_queued_meanwhile():
 
 def test_an_adopted_command_acknowledges_events_and_awaits_an_answer():
     client, target = prepare("counter", True, 0)
-    client.core.signs.received_events(1 << 20, 0)
+    client.core.heartbeats.received_events(1 << 20, 0)
     lend_command(client, target).adopt(Command(target, "a", ()), client.now)
-    assert client.core.signs.due_at > client.now
-    assert client.core.connector.doubt.due_at < client.now + 1
+    assert client.core.heartbeats.due_at > client.now
+    assert client.core.connector.failure_detector.due_at < client.now + 1
 
 
 @pytest.mark.parametrize(("result_bytes", "due_at"), [(10, 101.5), (1 << 30, float("-inf"))])
 def test_lent_commands_postpone_the_keep_alive_unless_their_results_are_large(result_bytes, due_at):
     core = Driver().ready().core
-    core.signs.received_events(1 << 20, 0)
-    core.signs.alive_at = 100.5
+    core.heartbeats.received_events(1 << 20, 0)
+    core.heartbeats.alive_at = 100.5
     SessionLoan(core).end((1, 0, INDEX, result_bytes, 0, 0))
-    assert core.due_at <= core.signs.due_at == due_at
+    assert core.due_at <= core.heartbeats.due_at == due_at
 
 
 def test_a_command_by_id_reports_its_resource():

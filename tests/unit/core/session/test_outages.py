@@ -135,7 +135,7 @@ def test_a_handshake_outlives_the_lost_connection():
     client.lose()
     connector = client.core.connector
     assert connector.current is peer
-    assert time_until(client, lambda: connector.doubt.is_unresponsive) == 0.8
+    assert time_until(client, lambda: connector.failure_detector.is_unresponsive) == 0.8
 
 
 @pytest.mark.parametrize(("lag_s", "stagger_s"), [(0.01, 0.25), (0.1, 0.8), (0.2, 1)])

@@ -1103,7 +1103,7 @@ def test_a_holder_adopts_the_keep_alive_budget_of_a_new_server():
     client = Driver()
     client.core.set_holding(True)
     client.ready(limits={"sessions": 1024, "keep_alives_per_s": 2048})
-    assert client.core.signs.due_at == client.now + 0.5
+    assert client.core.heartbeats.due_at == client.now + 0.5
 
 
 def test_an_acknowledgement_without_a_fleet_size_keeps_the_known_one():

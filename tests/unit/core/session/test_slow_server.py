@@ -51,7 +51,7 @@ def test_an_election_does_not_make_a_server_count_as_slow():
     client.receive(FrameType.LEADER, 1, "")
     client.results(2, 30, None)
     client.do(target)
-    assert_leaves_after(client, client.core.connector.doubt.limit_s)
+    assert_leaves_after(client, client.core.connector.failure_detector.limit_s)
 
 
 @pytest.mark.parametrize(
@@ -71,5 +71,5 @@ def test_prompt_answers_restore_fast_failover():
         client.wait(0.1)
         client.results(sequence, 30 + sequence, None)
         client.do(target)
-    client.wait(client.core.connector.doubt.limit_s + 0.01)
+    client.wait(client.core.connector.failure_detector.limit_s + 0.01)
     assert client.core.connector.attempts == 2

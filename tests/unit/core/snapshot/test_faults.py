@@ -529,7 +529,7 @@ class Client:
         body = encode_commands(session, first, low_water, 0, list(operations))
         self.one.replica.clients.frames(self.connection, [(FrameType.COMMANDS, 0, body)], self.now)
 
-    def heard(self, frame_type: FrameType) -> list[list[Any]]:
+    def on_received(self, frame_type: FrameType) -> list[list[Any]]:
         frames = FrameReader(1 << 20).feed(b"".join(self.link.writes))
         return [decode(kind, body) for kind, _, body in frames if kind == frame_type]
 
@@ -545,10 +545,10 @@ def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
     follower = world[3] if world.leader_id != 3 else world[2]
     client = Client(follower, world.now)
     client.send(FrameType.OPEN_SESSION, SECRET, 100_000, "client")
-    world.until(lambda: client.heard(FrameType.SESSION))
-    session = client.heard(FrameType.SESSION)[0][0]
+    world.until(lambda: client.on_received(FrameType.SESSION))
+    session = client.on_received(FrameType.SESSION)[0][0]
     client.commands(session, 1, WATCH, PUSH)
-    world.until(lambda: client.heard(FrameType.RESULTS))
+    world.until(lambda: client.on_received(FrameType.RESULTS))
     world.settle()
     isolated(world, follower.node_id)
     client.commands(session, 3, PUSH, low_water=2)
@@ -567,13 +567,15 @@ def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
 
     client = Client(follower, world.now)
     client.send(FrameType.RESUME_SESSION, session, SECRET, 0, 3)
-    world.until(lambda: client.heard(FrameType.SESSION))
-    assert client.heard(FrameType.SESSION)[0][3] == 3, "the last sequence that took effect"
+    world.until(lambda: client.on_received(FrameType.SESSION))
+    assert client.on_received(FrameType.SESSION)[0][3] == 3, "the last sequence that took effect"
     client.commands(session, 3, PUSH, low_water=2)
-    world.until(lambda: client.heard(FrameType.RESULTS))
-    assert client.heard(FrameType.RESULTS)[-1][0] == 3
-    assert client.heard(FrameType.RESULTS)[-1][2][0][1] == ["once", "once"]
-    kinds = [unpack(one)[1] for e in client.heard(FrameType.EVENTS) for b in e[0] for one in b[2]]
+    world.until(lambda: client.on_received(FrameType.RESULTS))
+    assert client.on_received(FrameType.RESULTS)[-1][0] == 3
+    assert client.on_received(FrameType.RESULTS)[-1][2][0][1] == ["once", "once"]
+    kinds = [
+        unpack(one)[1] for e in client.on_received(FrameType.EVENTS) for b in e[0] for one in b[2]
+    ]
     assert kinds == ["added"]
     world.settle()
 

@@ -117,7 +117,7 @@ class Leader:
 
     def ask(self, peer: NodeId, offset: int, now: float) -> None:
         archive = cast("ArchivePort", self.open[-1])
-        self.sender.heard(peer, Ask(TERM, archive.id, 0, offset, 100, 0), now)
+        self.sender.on_received(peer, Ask(TERM, archive.id, 0, offset, 100, 0), now)
 
     def sent_to(self, peer: NodeId, kind: type) -> list[Any]:
         return [message for to, message in self.sent if to == peer and type(message) is kind]

@@ -240,7 +240,7 @@ def test_digests_of_another_entry_say_nothing() -> None:
     world = cluster()
     rounds(world)
     comparison = world[1].replica.comparison
-    comparison.heard(NodeId(2), 1, {})
+    comparison.on_received(NodeId(2), 1, {})
     world.pass_on = lambda one: [] if one.frame_type == DIGESTS else [one]
     rounds(world)
     assert not alarms(world)
@@ -252,7 +252,7 @@ def test_a_resource_that_is_deleted_before_the_digests_come_raises_no_alarm() ->
     replica = world[1].replica
     world.do([0, "delete", [*replica.multiplexer.directory.resources]])
     world.run(0.3)
-    replica.comparison.heard(NodeId(2), max(replica.comparison._own), {})
+    replica.comparison.on_received(NodeId(2), max(replica.comparison._own), {})
     assert not world[1].events(StatesDiffer)
 
 

@@ -82,7 +82,7 @@ class Directories:
         elif self.wire:
             target, said = self.wire.pop(self.rng.randrange(len(self.wire)))
             if self.rng.random() < 0.8 and target in self.running:
-                self.running[target].heard(said)
+                self.running[target].on_received(said)
 
     def settle(self) -> None:
         """All are up, and nothing is lost any more."""
@@ -92,7 +92,7 @@ class Directories:
             wire, self.wire = self.wire, []
             for target, said in wire:
                 if target in self.running:
-                    self.running[target].heard(said)
+                    self.running[target].on_received(said)
             for node_id in self.stored:
                 self.go_on(node_id)
 
@@ -161,7 +161,7 @@ def test_founding_waits_and_names_the_setting_that_differs(
     theirs = attrs.evolve(config, node_id=NodeId(2), **other)
     founding, said = introductions(config, theirs)
     assert founding.waiting() == {2: "it has not been reached"}
-    founding.heard(said)
+    founding.on_received(said)
     assert founding.waiting() == {2: told}
     assert founding.next() is None
 
@@ -169,7 +169,7 @@ def test_founding_waits_and_names_the_setting_that_differs(
 def test_a_strangers_word_does_not_count() -> None:
     config = NodeConfig(members=listed(2))
     founding, said = introductions(config, attrs.evolve(config, node_id=NodeId(2)))
-    founding.heard(attrs.evolve(said, node_id=NodeId(7)))
+    founding.on_received(attrs.evolve(said, node_id=NodeId(7)))
     assert founding.waiting() == {2: "it has not been reached"}
 
 

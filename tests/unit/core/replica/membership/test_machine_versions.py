@@ -243,7 +243,7 @@ def test_first_members_with_different_machines_begin_with_what_they_share() -> N
     ]
     for _ in range(2):  # the second hears what the first has stored, not what it began with
         founding = Founding(identities.pop(0))
-        founding.heard(Introduction.of(identities[0]))
+        founding.on_received(Introduction.of(identities[0]))
         agreed = founding.next()
         assert agreed is not None
         identities.append(agreed)
@@ -278,10 +278,10 @@ def test_a_call_that_a_member_does_not_know_is_refused_before_it_is_logged() -> 
         [resource_id, "add", [[1]]],
         [SUM, "add", [[1]]],
     ]
-    members.heard(NodeId(2), **told(NEW))
-    members.heard(NodeId(3), {"sum": 1})
+    members.on_received(NodeId(2), **told(NEW))
+    members.on_received(NodeId(3), {"sum": 1})
     assert doubts(operations, log.mux, members) == {}, "3 is of a release that does not tell"
-    members.heard(NodeId(3), **told(OLD))
+    members.on_received(NodeId(3), **told(OLD))
     found = doubts(operations, log.mux, members)
     assert sorted(found) == [0, 1, 2], "what both can do goes on"
     assert str(found[0]).startswith("member 3 does not know this call of 'double' of resource type")
@@ -292,7 +292,7 @@ def test_a_call_that_a_member_does_not_know_is_refused_before_it_is_logged() -> 
     assert str(found[0]).startswith(
         "member 3 is unreachable, and may not know this call of 'double'"
     )
-    members.heard(NodeId(3), **told(NEW))
+    members.on_received(NodeId(3), **told(NEW))
     assert not members.differing
 
 
@@ -309,9 +309,9 @@ def test_a_resource_is_opened_in_a_version_that_all_members_know(by_name: bool) 
     operation: list[Any] = [reference, "add", [[1]]] if by_name else [0, "open", reference]
     operation.append(fence)
     members = of_three(log)
-    members.heard(NodeId(2), **told(Registry.of([Second])))
+    members.on_received(NodeId(2), **told(Registry.of([Second])))
     for versions, expected in (({}, 2), ({"sum": 1}, 1)):
-        members.heard(NodeId(3), versions)
+        members.on_received(NodeId(3), versions)
         group = client.group(operation)
         group.decoded = [operation]
         (found,) = admitted(group, log.mux, members).decoded
@@ -368,5 +368,5 @@ def test_a_newcomer_needs_what_all_members_have_before_that_is_in_force() -> Non
     )
     types.follow(NodeId(1), present, present)
     assert not types.lacking(calls_of(old), calls_of(old))
-    types.heard(NodeId(2), NEW.levels, new)
+    types.on_received(NodeId(2), NEW.levels, new)
     assert types.lacking(calls_of(old), calls_of(old))

@@ -177,10 +177,10 @@ def test_a_new_resource_must_be_of_a_type_that_all_members_know() -> None:
     new: list[Any] = [["n", "map", 1, {}], "clear", []]
     operations = [new, [MAP, "clear", []], [0, "open", ["n", "map", 1, {}]]]
     assert doubts(operations, log.mux, members) == {}, "nobody was heard, and it is in force"
-    members.heard(NodeId(2), {"map": 1, "lock": 2})
-    members.heard(NodeId(3), {})
+    members.on_received(NodeId(2), {"map": 1, "lock": 2})
+    members.on_received(NodeId(3), {})
     assert doubts(operations, log.mux, members) == {}, "3 is of a release that does not tell"
-    members.heard(NodeId(3), {"lock": 1})
+    members.on_received(NodeId(3), {"lock": 1})
     found = doubts(operations, log.mux, members)
     assert sorted(found) == [0, 2], "what exists may be used"
     assert str(found[0]).startswith("member 3 does not know version 1 of resource type 'map'")
@@ -193,7 +193,7 @@ def test_a_member_whose_removal_is_rolled_back_is_known_as_before() -> None:
     members = MemberTypes()
     alone, both = configuration(1), configuration(2)
     members.follow(NodeId(1), both, both)
-    members.heard(NodeId(2), {"map": 2})
+    members.on_received(NodeId(2), {"map": 2})
     members.follow(NodeId(1), alone, both)
     with pytest.raises(BadCommand, match="member 2 does not know version 3"):
         members.check("map", 3)

@@ -69,7 +69,7 @@ OBSTACLES: dict[str, Callable[[Client], object]] = {
     "an unapplied commit": commit_without_applying,
     "an earlier read": queue_a_read,
     "an earlier frame": lambda one: one.send(one.commands([MAP, "set", ["k", b"2"]])),
-    "unsent events": lambda one: one.clients.answers.news(one.connection),
+    "unsent events": lambda one: one.clients.answers.mark_pending(one.connection),
     "an unflushed frame": lambda one: one.connection.put(b""),
     "a full link": lambda one: setattr(one.link, "is_full", True),
     "an identity": lambda one: setattr(one.connection, "identity", "client:alice"),

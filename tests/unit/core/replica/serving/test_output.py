@@ -83,7 +83,7 @@ def test_output_to_a_full_link_pauses_and_resumes_without_loss() -> None:
     assert (slow.answered, values(slow, 1)) == (1, [])
     assert not slow.clients.answers.ready, "the loop does not turn for a link without room"
     slow.link.is_full = False
-    slow.clients.answers.has_room(slow.connection)
+    slow.clients.answers.resume_output(slow.connection)
     world.step()
     assert (slow.answered, values(slow, 1)) == (3, [BIG])
 
@@ -327,7 +327,7 @@ def test_a_link_that_has_room_again_holds_nothing() -> None:
         client.connection.send(FrameType.LEADER, 1, "")
         world.step()
         client.link.is_full = False
-        client.clients.answers.has_room(client.connection)
+        client.clients.answers.resume_output(client.connection)
     assert client.link.reason == ""
 
 
@@ -353,7 +353,7 @@ def test_output_stops_when_a_client_is_disconnected_during_a_reply() -> None:
     client.send(read(1, *[[MAP, "get", ["k"]]] * 50))
     world.step()
     link.is_full = False
-    client.clients.answers.has_room(client.connection)
+    client.clients.answers.resume_output(client.connection)
     world.step()
     assert "has been blocked the longest" in link.reason
     assert not client.clients.answers.ready
@@ -440,7 +440,7 @@ def test_many_small_frames_for_one_client_do_not_make_a_long_turn() -> None:
     world.run(1.0)
     client.link.writes.clear()
     client.link.is_full = False
-    client.clients.answers.has_room(client.connection)
+    client.clients.answers.resume_output(client.connection)
     indexes: list[int] = []
     while client.clients.answers.ready:
         client.link.writes.clear()
