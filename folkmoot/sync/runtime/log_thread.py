@@ -28,7 +28,9 @@ LOG_WITHIN_S = 0.5
 _CATCH_UP_S = 0.1
 """How long the thread of a failed job waits for the handlers, before it frees the exception."""
 _WAITING_SHARE = 0.05
+"""The largest share of the elapsed time that the threads of failed jobs spend in those waits."""
 _BACKLOG = 32
+"""With this many records in the queue, the handlers are too far behind to be worth waiting for."""
 _LOGGERS = (*loggers.ALL, loggers.event_loop)
 """Every logger that the event loop uses. `LogForwarder` is added to each as a filter, because child
 loggers do not inherit filters.
@@ -57,6 +59,7 @@ class LogForwarder(logging.Filter, ABC):
         self._waiting = native.SimpleQueue[Callable[[], None] | None]()
         self._is_flushing = self._is_dropping = False
         self._unspent_since = -math.inf
+        """The allowance for waiting is `_WAITING_SHARE` of the time since this moment."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Divert a record of the event loop to the queue, or drop it if the queue is full.
