@@ -13,10 +13,10 @@ from weakref import ref
 
 
 class FailureKeeper(Protocol):
-    """A blocking call, whose thread keeps the exception of the last function that it ran."""
+    """A blocking call, whose thread keeps the exceptions of the functions that it ran."""
 
     async def free_failure(self) -> None:
-        """Have the thread drop the exception, if there is one, and wait until it has."""
+        """Have the thread drop those exceptions, if there are any, and wait until it has."""
 
 
 CURRENT_CALL: ContextVar[ref[FailureKeeper] | None] = ContextVar("folkmoot_call", default=None)
@@ -28,7 +28,7 @@ would free calls, and new calls could not reuse memory that is still in the CPU 
 
 
 async def free_failure() -> None:
-    """Free the variables of this task's last blocking function, if that function has raised.
+    """Free the variables of each of this task's blocking functions that has raised.
 
     The caller must no longer refer to the exception, so this cannot be called in an `except` block.
     Without such an exception, and always in the async API, this does not yield.

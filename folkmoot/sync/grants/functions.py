@@ -47,11 +47,13 @@ at_fork(after_in_child=_FAILED_JOBS.clear)
 def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
     """Wrap a blocking function as an async one that runs it in the thread that made the call."""
 
-    async def call(value: V) -> R:
-        result: R = await present_call().call_back(lambda: function(value), lambda: None)
+    async def run_here(value: V) -> R:
+        call = present_call()
+        await call.free_failure()
+        result: R = await call.call_back(lambda: function(value), lambda: None)
         return result
 
-    return call
+    return run_here
 
 
 def finished_answer(function: Callable[..., Any], answer: R) -> R:

@@ -40,13 +40,19 @@ class Failure:
     finalizers of the function's variables.
     """
 
-    def __init__(self, error: BaseException) -> None:
+    def __init__(self, error: BaseException, earlier: Failure | None) -> None:
         self.error: BaseException | None = error
-        """Only the function's thread clears this."""
+        self._earlier = earlier
         self.is_handled = False
         """Whether the event loop has asked the thread to drop the exception."""
         self.freed = asyncio.Event()
         """Set once the thread has dropped the exception, or the call has ended."""
+
+    def drop(self) -> None:
+        """Drop this exception, and any earlier one. Only the function's thread may call this."""
+        self.error = None
+        if self._earlier is not None:
+            self._earlier.drop()
 
 
 class Call(Generic[R]):
@@ -100,7 +106,7 @@ class Call(Generic[R]):
         """
         self.error: BaseException | None = None
         self.failure: Failure | None = None
-        """Set if the last function of `call_back` has raised, until its exception is freed."""
+        """The latest failure of a function of `call_back`, until its exception is freed."""
         self._caller = caller
         self._thread = thread
         self._function = function
@@ -160,7 +166,7 @@ class Call(Generic[R]):
             if self._is_finished:  # a call can end before the thread wakes for `_drop_failure`
                 break
         if self.failure is not None:
-            self.failure.error = None
+            self.failure.drop()
         if self.error is not None:
             raise self.error
         value: R = self._value
@@ -174,7 +180,7 @@ class Call(Generic[R]):
 
     def _drop_failure(self, failure: Failure) -> None:
         self._thread.logs.wait_for_handlers()  # until then, a log record keeps the exception too
-        failure.error = None
+        failure.drop()
         with suppress(ClosedError):
             self._thread.post(failure.freed.set)
 
@@ -309,22 +315,23 @@ class Call(Generic[R]):
         the function may have stopped early. The same applies if the loss of an enclosing grant
         interrupts the call. Other exceptions, such as `KeyboardInterrupt` and `SystemExit`, always
         propagate.
+
+        The thread keeps any exception until `free_failure` is called, or this call ends.
         """
-        if self.failure is not None:
-            await self.free_failure()
         await self._end_if_interrupted()
         ended = self._callback_done = asyncio.Event()
         result: Any = None
+        failure: Failure | None = None
         process = this_process()
 
         def run_in_caller() -> None:
-            nonlocal result
+            nonlocal result, failure
             try:
                 result = function()
             except BaseException as error:
                 if process is not this_process():
                     raise  # the function has forked, and no task awaits the outcome in this child
-                self.failure = Failure(error)
+                failure = self.failure = Failure(error, self.failure)
             if process is this_process():
                 self._thread.post(ended.set)
 
@@ -340,14 +347,14 @@ class Call(Generic[R]):
                 raise
             await self._end_if_interrupted()
         except asyncio.CancelledError:
-            if self.failure is None or isinstance(self.failure.error, Exception):
+            if failure is None or isinstance(failure.error, Exception):
                 raise
-        if self.failure is not None and self.failure.error is not None:
-            raise self.failure.error
+        if failure is not None and failure.error is not None:
+            raise failure.error
         return result
 
     async def free_failure(self) -> None:
-        """Have the thread drop the exception of its last function, and wait until it has.
+        """Have the thread drop the exceptions of its functions, and wait until it has.
 
         The wait can be cancelled, so that a slow finalizer does not keep a worker from closing.
         """

@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager, suppress
+from functools import partial
 from traceback import walk_tb
 from unittest.mock import Mock
 
@@ -212,6 +213,42 @@ def test_a_stuck_finalizer_does_not_keep_a_worker_from_closing(cluster, monkeypa
         assert is_stuck.wait(20)
     assert not has_ended.is_set()
     unstuck.set()
+
+
+@pytest.mark.usefixtures("_patient_threads")
+@pytest.mark.parametrize("ending", ["resign", "close"])
+@pytest.mark.parametrize("failing", [["elected"], ["lost"], ["elected", "lost"]], ids="+".join)
+def test_a_stuck_finalizer_delays_neither_on_lost_nor_the_next_leader(cluster, failing, ending):
+    election, unstuck, is_leading = cluster.election("leader"), threading.Event(), threading.Event()
+    ran_in, freed_in = {}, []
+
+    def finalize():
+        unstuck.wait(20)
+        freed_in.append(threading.current_thread())
+
+    def function(name, term):
+        ran_in[name] = threading.current_thread()
+        is_leading.set()
+        term.lost.wait(20)
+        if name in failing:
+            _variable = Variable(finalize)
+            raise ValueError
+
+    campaign = election.campaign(
+        on_elected=partial(function, "elected"), on_lost=partial(function, "lost")
+    )
+    with campaign:
+        assert is_leading.wait(20)
+        with election.campaign() as rival:
+            wait_until(election.candidates)
+            getattr(campaign, ending)()
+            rival.wait_elected(timeout=20)
+            campaign.close()
+    assert (list(ran_in), freed_in) == (["elected", "lost"], [])
+    unstuck.set()
+    wait_until(lambda: len(freed_in) == len(failing))
+    if ending == "resign":  # a campaign that has ended does not wait for the log handlers
+        assert set(freed_in) == set(ran_in.values())
 
 
 def test_a_blocked_log_handler_does_not_stop_a_worker(cluster, handler):
