@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 
 from folkmoot.core.client import call_hook
 from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
+from folkmoot.primitives.messaging.task import Task as AsyncTask
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import (
     Grant,
@@ -118,21 +119,21 @@ def call_under(
 
         try:
             if isinstance(held, Task) and held.attempt > 1:
-                await _wait_until_freed(held)
+                await wait_until_freed(counterpart)
             return await run_under(held, in_thread)
         finally:
             if call.failure is not None and isinstance(held, Task):
-                _FAILED_JOBS[_key_of(held)] = call.failure
+                _FAILED_JOBS[_key_of(counterpart)] = call.failure
             await held.before_release(call.caller, has_returned=has_returned)
 
     return run_guarded
 
 
-async def _wait_until_freed(task: Task[Any]) -> None:
+async def wait_until_freed(task: AsyncTask[Any]) -> None:
     """Wait until the variables of the job's previous attempt are freed, if it failed here."""
     if (failure := _FAILED_JOBS.get(_key_of(task))) is not None:
         await failure.freed.wait()
 
 
-def _key_of(task: Task[Any]) -> tuple[str, int]:
-    return claim_of(task._async).resource.name, task.id  # noqa: SLF001
+def _key_of(task: AsyncTask[Any]) -> tuple[str, int]:
+    return claim_of(task).resource.name, task.id

@@ -196,6 +196,29 @@ def test_a_job_is_retried_after_its_variables_are_logged_and_freed(cluster, hand
     assert events == ["attempt 1", "logged True", "freed", "attempt 2"]
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("_patient_threads")
+def test_waiting_for_a_finalizer_does_not_use_up_the_ttl_of_a_retry(cluster):
+    events, queue = [], cluster.queue("jobs", attempts=2, retry_delay=0)
+
+    def close():
+        time.sleep(1.5)
+        events.append("freed")
+
+    def job(task):
+        events.append(f"attempt {task.attempt}")
+        if task.attempt == 1:
+            _file = Variable(close)
+            raise ValueError
+        task.lost.wait(20)
+        events.append("stopped by its own ttl")
+
+    with queue.worker(job, concurrency=2, ttl=0.5, grace=None):
+        queue.put(1)
+        wait_until(queue.dead)
+    assert events == ["attempt 1", "freed", "attempt 2", "stopped by its own ttl"]
+
+
 def test_a_stuck_finalizer_does_not_keep_a_worker_from_closing(cluster, monkeypatch):
     monkeypatch.setattr(logging.getLogger("folkmoot.client"), "disabled", True)
     is_stuck, unstuck, has_ended = threading.Event(), threading.Event(), threading.Event()
