@@ -166,7 +166,7 @@ class Call(Generic[R]):
             if self._is_finished:  # a call can end before the thread wakes for `_drop_failure`
                 break
         if self.failure is not None:
-            self.failure.drop()
+            self._drop_failure(self.failure)
         if self.error is not None:
             raise self.error
         value: R = self._value
@@ -179,10 +179,18 @@ class Call(Generic[R]):
         self.error = self._interruption = None
 
     def _drop_failure(self, failure: Failure) -> None:
-        self._thread.logs.wait_for_handlers()  # until then, a log record keeps the exception too
-        failure.drop()
+        thread = self._thread
+        try:
+            # Register first, so that either the exit sees this call, or this call sees the exit.
+            # In the second case, the interpreter's last garbage collection runs the finalizers.
+            thread.finalizing.add(self)
+            if not thread.is_ending:
+                thread.logs.wait_for_handlers()  # until then, a log record keeps the exception too
+                failure.drop()
+        finally:
+            thread.finalizing.discard(self)
         with suppress(ClosedError):
-            self._thread.post(failure.freed.set)
+            thread.post(failure.freed.set)
 
     # These methods run in the event loop.
 

@@ -244,6 +244,81 @@ def test_jobs_at_exit(store, name):
     assert (len(queue.next(5)), queue.running(), queue.delayed()) == (left, [], [])
 
 
+FAILING = """
+def rows():
+    try:
+        yield
+    finally:
+        time.sleep(1)  # longer than the exit waits for the log handlers
+        os.write(1, b"ok")
+
+def fail(grant):
+    next(source := rows())
+    started.set()
+    raise ValueError
+
+def fail_when_stopped(grant):
+    next(source := rows())
+    started.set()
+    grant.lost.wait()
+    grant.check()
+
+election = cluster.election(queue.name + "/leader")
+queue.put(1)
+"""
+FAILURES_AT_EXIT = {
+    "failed job": "with queue.worker(fail): started.wait()",
+    "stopped job": "with queue.worker(fail_when_stopped, grace=0): started.wait()",
+    "open worker": "queue.worker(fail_when_stopped, grace=0).start(); started.wait()",
+    "closed campaign": "with election.campaign(on_elected=fail_when_stopped): started.wait()",
+    "open campaign": "election.campaign(on_elected=fail_when_stopped).start(); started.wait()",
+    "daemon thread": """
+        threading.Thread(target=election.run, args=[fail_when_stopped], daemon=True).start()
+        started.wait()
+        """,
+}
+
+
+@pytest.mark.parametrize("name", FAILURES_AT_EXIT)
+def test_the_exit_waits_for_the_finalizers_of_a_failed_function(store, name):
+    output, errors = run(store[0], name, PRELUDE + FAILING + dedent(FAILURES_AT_EXIT[name]))
+    assert output == "ok", errors
+
+
+def test_the_exit_does_not_wait_for_a_failure_that_is_not_being_freed(store):
+    text = """
+        import folkmoot.core.client.deadline as deadline
+        import anyio
+        async def back_off(retry, error):
+            done.set()
+            await anyio.sleep_forever()
+        def overloaded(job):
+            raise folkmoot.Overloaded("busy")
+        deadline.Retry.after = back_off
+        folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 60
+        threading.Thread(target=queue.run, args=[overloaded], daemon=True).start()
+        done.wait()
+        """
+    _, errors = run(store[0], "backing off", PRELUDE + FAILING + dedent(text))
+    assert "finalizers" not in errors
+
+
+def test_the_exit_gives_up_on_a_stuck_finalizer_with_a_warning(store):
+    text = """
+        folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.3
+        def rows():
+            try:
+                yield
+            finally:
+                done.set()
+                threading.Event().wait()
+        with queue.worker(fail):
+            done.wait()
+        """
+    _, errors = run(store[0], "stuck finalizer", PRELUDE + FAILING + dedent(text))
+    assert "the finalizers of a failed function" in errors
+
+
 WAITING = """
 import logging
 folkmoot.sync.grace.APPLICATION_WAIT_S = 0.3
