@@ -115,6 +115,8 @@ async def write(cluster: folkmoot.Cluster, part: str) -> None:
     await cluster.counter(f"{part}/deleted").add()
     await cluster.delete(f"{part}/deleted")
     await cluster.resource(Tally, f"{part}/own").command("note", part)
+    while "expired" in await users.keys():  # noqa: ASYNC110 - a fast host gets here within its TTL
+        await anyio.sleep(0.01)
 
 
 async def _write_since_0_2(cluster: folkmoot.Cluster, part: str) -> None:

@@ -24,11 +24,18 @@ from tests.support.nodes import has_settled
 from tests.support.polling import wait_until
 
 FORKING = """
-import os, sys, folkmoot.sync
+import logging, os, sys, threading, folkmoot.sync
+warned = threading.Event()
+def note(record):
+    if "outdated" in record.msg:
+        warned.set()
+    return True
+logging.getLogger("folkmoot.client").addFilter(note)
 counter = folkmoot.sync.open().counter("visits")
 print(counter.add(1), flush=True)
 sys.stdin.readline()
 counter.get()
+warned.wait(20)  # the client checks its URL only from time to time
 if not os.fork():
     print(counter.add(1, timeout=20), flush=True)
     os._exit(0)

@@ -18,7 +18,7 @@ from folkmoot.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
 from tests.support.polling import wait_until
-from tests.support.processes import paused
+from tests.support.processes import is_running, paused
 from tests.support.shared import can_lock
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
@@ -81,7 +81,9 @@ def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
 def test_deleting_the_lock_files_frees_nothing(shared):
     holder = start_holder(shared)
     holder.send_signal(signal.SIGSTOP)
+    server = shared.server_pid
     shutil.rmtree(shared.layout.path)
+    wait_until(lambda: not is_running(server))  # until then, opening raises DirectoryLocked
     with shared.open(session_lifetime="process") as cluster:
         assert not can_lock(cluster, 3 * TIMEOUT_S)
         holder.kill()
