@@ -36,6 +36,9 @@ class Runtime:
 class Threads(Runtime):
     shield = nullcontext
 
+    def __init__(self):
+        self._started = []
+
     async def sleep(self, seconds):
         time.sleep(seconds)  # noqa: ASYNC251
 
@@ -47,7 +50,13 @@ class Threads(Runtime):
         return lambda *args: drive(body(*args))
 
     def start(self, body, *args):
-        threading.Thread(target=self.function(body), args=args, daemon=True).start()
+        thread = threading.Thread(target=self.function(body), args=args, daemon=True)
+        self._started.append(thread)
+        thread.start()
+
+    def join(self):
+        for thread in self._started:
+            thread.join(PATIENCE_S)
 
 
 class Tasks(Runtime):

@@ -143,8 +143,10 @@ class Observer:
         cell, journal = self.cell, self.journal
         assert self.sees("holding")
         if not cell.is_embedded:
+            # The rival writes to the journal when its cluster closes, so the test must outlast it.
+            self.stack.callback((rival := Threads()).join)
             resource = resource_of(self.open(), cell.kind, self.name)
-            drive(next_waiter(THREADS, resource, cell.kind, journal))
+            drive(next_waiter(rival, resource, cell.kind, journal))
             journal.note("waiting")
         assert self.sees("ended", "exited")
         is_told = expected.told and table.RULES[cell.ending].told and cell.ending != "interrupt"
