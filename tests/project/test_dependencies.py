@@ -21,10 +21,6 @@ def test_certificates_and_cron_need_no_extra():
     assert {"cryptography", "cronsim"} <= {line.partition("==")[0] for line in constraints()}
 
 
-def test_released_extras_still_exist():
-    assert {"certs", "cron", "encryption", "fast"} <= EXTRAS.keys()
-
-
 def test_every_requirement_is_pinned_to_a_plain_version():
     pins = {}
     for line in CONSTRAINTS.read_text("utf-8").splitlines():

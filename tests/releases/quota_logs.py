@@ -11,12 +11,13 @@ from random import Random
 
 from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.protocol.batch import Group, Kind
-from folkmoot.core.protocol.releases import RELEASES
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack
 from tests.releases import old_logs
+from tests.releases.released import levels_at
 from tests.support.core.scratch import Log, named, session_of
 
 IDENTITIES = "client/ann", "client/bob"
@@ -25,8 +26,7 @@ IDENTITIES = "client/ann", "client/bob"
 class QuotaLog(Log):
     def __init__(self, level, machines=(), **quota):
         super().__init__(LimitsConfig(), Registry.of([*BUILTIN_MACHINES, *machines]))
-        levels = {"": level, **dict(RELEASES[level].machines)}
-        self.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": levels})))
+        self.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": levels_at(level)})))
         self.root = self.client(identity="client/root")
         self.root.do(0, "set_rules", "client/*", "", ["admin"], True)
         self.root.do(0, "enforce_rules", True)
@@ -125,4 +125,4 @@ def record(level):
 
 
 if __name__ == "__main__":
-    old_logs.save(Path(sys.argv[1]), record(max(RELEASES)))
+    old_logs.save(Path(sys.argv[1]), record(PROGRAM_LEVEL))

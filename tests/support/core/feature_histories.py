@@ -5,17 +5,16 @@ This extends the generator in `histories.py`. The comparisons are in `differenti
 
 from typing import Any
 
-from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import DIRECTORY, hash_secret
 from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT, WILL_CONFIRM_REQUESTS
 from folkmoot.core.protocol.lease_scope import LEASE_LEVEL, LEASE_TTL_MIN_MS, LeaseScope
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
-from folkmoot.core.state.applying.rehearsal import LevelDryRun
 from folkmoot.core.state.leases.table import BOOT_TICK, Lease
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.sessions.table import Session, encode_open, encode_process_exit
 from folkmoot.transport.codec import pack
+from tests.support.core.dry_run import would_commit
 from tests.support.core.histories import REGISTRY, History
 from tests.support.tables import TABLES
 
@@ -116,19 +115,12 @@ class FeatureHistory(History):
         for _ in range(random.randrange(1, 5)):
             for _ in range(random.choice([1, 8, 8])):
                 command = self.command(session, reference)
-                if self.would_commit(session, [*commands, command]):
+                if would_commit(self.mux, session, [*commands, command]):
                     break
             commands.append(command)
             if random.random() < 0.5:
                 reference = self.reference()
         return [[DIRECTORY, TOGETHER, [len(commands)]], *commands]
-
-    def would_commit(self, session: Session, commands: list[Command]) -> bool:
-        try:
-            LevelDryRun(self.mux, session, self.mux.levels).check(commands, is_transaction=True)
-        except CommandError:
-            return False
-        return True
 
     def reference(self) -> Reference:
         """Draw an existing resource's ID, or the name of one that may not exist yet."""

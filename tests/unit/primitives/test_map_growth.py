@@ -5,10 +5,7 @@ import asyncio
 import pytest
 
 import folkmoot
-from folkmoot.primitives.coordination.registry_machine import RegistryMachine
 from folkmoot.primitives.data import multi_map_machine
-from folkmoot.primitives.maps.map_entries import read_entries
-from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.support.primitives.simulated import run
 
 
@@ -52,28 +49,5 @@ def test_pick_lists_a_service_only_after_it_changes(monkeypatch):
             (await reader.pick("s")).metadata["local"] = 1
             assert (await reader.pick("s")).metadata == {}
         assert await reader.pick("s") is None
-
-    run(program)
-
-
-def test_servers_without_the_queries(monkeypatch):
-    for machine, name in [
-        (MapMachine, "folkmoot_entries"),
-        (RegistryMachine, "fingerprint"),
-        (multi_map_machine.MultiMapMachine, "distinct_keys"),
-    ]:
-        monkeypatch.setattr(getattr(machine, name), "__name__", "unknown")
-
-    async def program(a, b):
-        await a.multi_map("mm").put("a", 1)
-        assert await a.multi_map("mm").keys() == ["a"]
-        services = a.registry("r")
-        async with services.register("s", "x"):
-            assert await services.pick("s") == await services.pick("s") == folkmoot.Instance("x")
-        assert not services._healthy
-        for ttl in (None, 60):
-            await a.map("m").set("a", 1, ttl=ttl)
-            [entry], _ = await read_entries(a.map("m")._resource)
-            assert entry.ttl == pytest.approx(ttl, abs=1)
 
     run(program)

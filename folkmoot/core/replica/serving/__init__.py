@@ -8,10 +8,10 @@ A request takes this path, which is also a good reading order:
 1. `clients.py` receives frames from a `ClientConnection` (`connection.py`), and dispatches them
    when `backlog.py` schedules them.
 2. `handshake.py` handles HELLO, and `sessions.py` opens, resumes and closes sessions.
-3. `command_gate.py` admits commands, with the help of `access_control.py`, `admission.py` and
-   `feature_gate.py`. It either refuses a frame, or replaces each rejected command with a *marker*:
-   an entry that uses the command's sequence number and only returns the error. Accepted frames go
-   to `OutstandingCommands`, and from there to the log.
+3. `command_gate.py` admits commands, with the help of `access_control.py` and `admission.py`.
+   It either refuses a frame, or replaces each rejected command with a *marker*: an entry that uses
+   the command's sequence number and only returns the error. Accepted frames go to
+   `OutstandingCommands`, and from there to the log.
 4. `read_gate.py` admits reads. They wait in `read_queue.py` until the local state satisfies their
    consistency level. `instant_reads.py` is a fast path for a sole voter.
 5. `output.py` writes to the links that have buffer space. `session_delivery.py` supplies each

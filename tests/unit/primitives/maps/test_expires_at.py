@@ -163,6 +163,7 @@ async def test_invalid_expiries_change_nothing(simulation, cluster):
 async def test_expires_at_needs_level_3(simulation, cluster):
     for _, node in simulation._nodes.values():
         node.server.replica.multiplexer.levels = {"": 2}
+        node.server.replica.member_types.obstacle = lambda _: "a member runs an older release"
     resource = cluster.map("m")._resource
     sets = [(name, "a", b"") for name in ("set", "create", "replace", "get_and_set")]
     for call in [*sets, ("set_many", {"a": b""}), ("touch", "a")]:
