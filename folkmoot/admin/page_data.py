@@ -20,6 +20,7 @@ import attrs
 
 from folkmoot.admin.questions import Conversation
 from folkmoot.api.explanation import Explanation, explanation
+from folkmoot.core.diagnostics.status import UNNAMED
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -32,7 +33,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.replica.admin.session_requests import OWNERS_MAX
-from folkmoot.core.replica.serving.access_control import UNNAMED
 from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server

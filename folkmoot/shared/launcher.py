@@ -11,7 +11,7 @@ from folkmoot.core.errors import ConfigError, UsageError, from_wire
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
-from folkmoot.shared.executable import interpreter as interpreter
+from folkmoot.shared.executable import interpreter
 from folkmoot.shared.layout import Layout
 from folkmoot.shared.spawning import absolute, spawn, take_preloaded
 from folkmoot.system import processes

@@ -138,10 +138,12 @@ class Layout:
         finding it unlocked does not cause the older sessions to be treated as dead. The caller must
         hold the `DirectoryLock`.
         """
+        from folkmoot.core.types import SHARED_ORIGIN_PREFIX  # would delay a server's first lock
+
         with open(disk.open_file(self.sessions.path, _FLAGS), "r+b") as file:
             if not (token := file.read(4)):
                 file.write(token := os.urandom(4))
-        return f"unix-{token.hex()}"
+        return SHARED_ORIGIN_PREFIX + token.hex()
 
     def dead_origins(self) -> set[str]:
         """Return a set with the label from `origin()` if no client holds the SESSIONS lock.

@@ -139,9 +139,8 @@ class MemberView:
 
     @property
     def sync_ms(self) -> float | None:
-        """The usual duration of its syncs. Earlier releases report only an average."""
-        median_ms = self.storage["sync_ms"]
-        return self.storage["sync_ewma_ms"] if median_ms is None else median_ms
+        """The usual duration of its syncs."""
+        return self.storage["sync_ms"]
 
     @property
     def round_trip_ms(self) -> float | None:
@@ -310,7 +309,7 @@ class ClusterView:
 
     @property
     def data_bytes(self) -> int | None:
-        """How much data the cluster holds; None for servers before 0.5.0."""
+        """How much data the cluster holds; None if no server has answered."""
         return self.best["storage"]["data_bytes"]
 
     @property
@@ -327,19 +326,18 @@ class ClusterView:
 
     @property
     def upgrade(self) -> UpgradeStatus | None:
-        """The best-informed report on the upgrade; None if all servers are older than 0.6.0."""
+        """The best-informed report on the upgrade; None if no server has answered."""
         answers = [self.best, *(one.reported for one in self.members)]
         return next((one["upgrade"] for one in answers if one["upgrade"]["oldest_release"]), None)
 
     @property
     def upgrade_in_words(self) -> str:
-        """The oldest release that can open the data, and what finishing the upgrade would bring."""
+        """The oldest release that can open the data, and what a higher level waits for."""
         if (upgrade := self.upgrade) is None:
             return ""
         text = f"Folkmoot {upgrade['oldest_release']} or later can open the data"
-        if not upgrade["finished"]:
-            brings = "; ".join(upgrade["finishing_brings"])
-            text += f". `folkmoot upgrade finish` ends that, and brings: {brings}"
+        if obstacle := upgrade["obstacle"]:
+            text += f". The upgrade is not finished, because {obstacle}"
         return text
 
     @property

@@ -82,7 +82,7 @@ async def check_queues(
     if maxima["running"] and maxima["running_age"] is None:
         readings = [one for one in readings if one.name != "queue_running_age"]
         if measures["queue_running_age"].limits:
-            text = "queue_running_age is known only for jobs taken after `folkmoot upgrade finish`"
+            text = "queue_running_age is known only for jobs taken at feature level 6 or later"
             problems.append((State.UNKNOWN, text, ""))
     return problems, readings
 

@@ -1,21 +1,28 @@
-"""What finishes an upgrade, and what does not."""
+"""The feature level rises once every member supports it, and the state before it is kept."""
 
-import logging
+import re
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.cli import app
 from folkmoot.cli.local.ports import free_ports
-from folkmoot.core.protocol.levels import PROGRAM_LEVEL, calls_of
-from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
+from folkmoot.core.protocol.releases import RELEASES
+from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.state.machine import needs_level
-from folkmoot.primitives.data.counter_machine import CounterMachine
+from folkmoot.core.storage.backups.rescue_folder import RescueFolder
+from tests.releases.archives import extract
+from tests.releases.old_data import Tally
 from tests.releases.old_store import announce_level, level
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
+
+OLD = 4
 
 
 class Notes(folkmoot.Machine):
@@ -38,13 +45,8 @@ class Notes(folkmoot.Machine):
 
 class NewNotes(Notes):
     @folkmoot.command
-    @needs_level(PROGRAM_LEVEL, feature="fancy notes")
-    def fancy(self, context, note: int) -> list[int]:
-        return self.plain(context, note)
-
-    @folkmoot.command
     @needs_level(PROGRAM_LEVEL)
-    def corrected(self, context, note: int) -> list[int]:
+    def fancy(self, context, note: int) -> list[int]:
         return self.plain(context, note)
 
 
@@ -74,7 +76,7 @@ class Store:
                 )
                 with pytest.MonkeyPatch.context() as patch:
                     if release == "old":
-                        announce_level(patch, AUTOMATIC_LEVEL)
+                        announce_level(patch, OLD)
                     node = folkmoot.Node(config, machines=[Notes if release == "old" else NewNotes])
                     await stack.enter_async_context(node)
                 replicas.append(node.server.replica)
@@ -97,78 +99,112 @@ async def old_store(directory, count):
         return store
 
 
-async def test_a_new_store_starts_at_the_newest_level(tmp_path):
-    async with Store(tmp_path, 1).served("new") as (_, replica):
-        assert level(replica) == PROGRAM_LEVEL == max(RELEASES)
-        assert replica.upgrade.status()["upgrade"]["finished"]
+async def finish(replica, *options):
+    url = f"folkmoot://{replica.config.member().client_address}"
+    command = [sys.executable, "-m", "folkmoot", "upgrade", "finish", "--url", url, *options]
+    return await anyio.run_process(command, check=False)
 
 
-@pytest.mark.parametrize("way", ["create", "open", "configure"])
-async def test_map_history_finishes_the_upgrade(tmp_path, caplog, way):
-    caplog.set_level(logging.INFO)
-    store = await old_store(tmp_path, 1)
-    async with store.served("new") as (cluster, replica):
-        plain = cluster.map("plain", history=0)
-        async with plain.watch(since=await plain.set("k", 1)) as changes:
-            assert isinstance(await anext(changes), folkmoot.Resync)
-        assert (await plain.settings())["history"] == 0
-        assert level(replica) == AUTOMATIC_LEVEL
-        m = cluster.map("m", history=5 if way == "create" else None)
-        if way == "open":
-            await cluster.client.directory.command("open", "m", "map", 1, {"history": 5})
-        elif way == "configure":
-            await m.configure(history=5)
-        since = await m.set("k", 1)
-        assert level(replica) == 5
-        await m.set("k", 2)
-        async with m.watch(since=since) as changes:
-            assert (await anext(changes)).value == 2
-    assert "the first use of map history finished the upgrade" in caplog.text
+def ways_back(caplog):
+    return [one for one in caplog.records if "the feature level rose" in one.message]
 
 
 @pytest.mark.parametrize("count", [1, 3])
-async def test_a_feature_finishes_the_upgrade_and_a_correction_waits(tmp_path, caplog, count):
-    caplog.set_level(logging.INFO)
-    store = await old_store(tmp_path, count)
-    async with store.served(*["new"] * count) as (cluster, replica):
-        notes = cluster.resource(NewNotes, "n")
-        with pytest.raises(folkmoot.BadCommand, match="upgrade finish"):
-            await notes.command("corrected", 0)
-        with pytest.raises(folkmoot.BadCommand):
-            await notes.command("fancy", "not a number")
-        assert level(replica) == AUTOMATIC_LEVEL
-        old_calls = calls_of({"notes": Notes.folkmoot_shapes})["notes"]
-        assert replica.raft.configuration.calls["notes"] == old_calls
+async def test_a_new_store_starts_at_the_newest_level(tmp_path, caplog, count):
+    async with Store(tmp_path, count).served(*["new"] * count) as (_, replica):
+        assert level(replica) == PROGRAM_LEVEL == max(RELEASES)
+        assert replica.upgrade.status()["upgrade"]["finished"]
+    assert not ways_back(caplog)
 
-        async with anyio.create_task_group() as tasks:
-            for note, name in enumerate(["plain", "fancy", "plain"]):
-                tasks.start_soon(notes.command, name, note)
-        assert await notes.command("corrected", 3) == [0, 1, 2, 3]
-        assert level(replica) == PROGRAM_LEVEL
-        assert replica.raft.configuration.calls["notes"] != old_calls
-    assert caplog.text.count("the first use of fancy notes finished the upgrade") == 1
-    (warning,) = (one for one in caplog.records if "raises the feature level" in one.message)
-    assert (warning.name, warning.levelname) == ("folkmoot.client", "WARNING")
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_the_level_rises_by_itself_and_each_member_logs_it_once(tmp_path, caplog, count):
+    store = await old_store(tmp_path, count)
+    for notes in [0], [0, 0]:
+        async with store.served(*["new"] * count) as (cluster, replica):
+            assert await cluster.resource(NewNotes, "n").command("fancy", 0) == notes
+            assert level(replica) == PROGRAM_LEVEL
+            assert (await finish(replica)).returncode == 0
+    assert [one.levelname for one in ways_back(caplog)] == ["WARNING"] * count
+    for number in range(1, count + 1):
+        command = rf"from 4 to {PROGRAM_LEVEL}.* --data \S+/{number} --before \d+ --machine "
+        assert re.search(command, caplog.text)
+
+
+async def test_a_call_is_resent_while_the_leader_raises_the_level(tmp_path, monkeypatch):
+    store = await old_store(tmp_path, 1)
+    monkeypatch.setattr(MemberChanges, "_raise_levels", lambda *_: False)
+    async with store.served("new") as (cluster, replica), anyio.create_task_group() as tasks:
+        notes = cluster.resource(NewNotes, "n")
+        for note, name in enumerate(["plain", "fancy", "plain"]):
+            tasks.start_soon(notes.command, name, note)
+        await anyio.sleep(0.3)
+        assert level(replica) == OLD
+        monkeypatch.undo()
+        assert await notes.command("plain", 3) == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize(("third", "why"), [([], "unreachable"), (["old"], "older release")])
-async def test_nothing_finishes_until_every_member_is_known_to_be_upgraded(tmp_path, third, why):
+async def test_the_level_waits_for_every_member(tmp_path, third, why):
     store = await old_store(tmp_path, 3)
     async with store.served("new", "new", *third) as (cluster, replica):
         with pytest.raises(folkmoot.BadCommand, match="member 3"):
             await cluster.resource(NewNotes, "n").command("fancy", 0)
-        assert why in replica.upgrade.status()["upgrade"]["obstacle"]
-        assert level(replica) == AUTOMATIC_LEVEL
+        with pytest.raises(
+            folkmoot.BadCommand, match=f"needs feature level 5, but member 3.*{why}"
+        ):
+            await cluster.map("m", history=5).set("k", 1)
+        done = await finish(replica, "--timeout", "1")
+        assert done.returncode != 0
+        assert re.search(f"because member 3.*{why}", done.stderr.decode())
+        assert level(replica) == OLD
 
 
-async def test_a_built_in_version_waits_and_a_custom_one_rises(tmp_path, monkeypatch):
+async def test_the_level_rises_even_if_the_earlier_state_cannot_be_kept(tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise folkmoot.StorageError("no space left")
+
     store = await old_store(tmp_path, 1)
-    monkeypatch.setattr(CounterMachine, "type_version", 2)
-    monkeypatch.setattr(NewNotes, "type_version", 2)
-    async with store.served("new") as (cluster, replica):
-        await cluster.resource(CounterMachine, "by class").command("add", 1)
-        assert replica.multiplexer.directory.named("by class").version == 1
-        assert replica.multiplexer.levels["notes"] == 2
-        assert "counter" not in replica.multiplexer.levels
-        await cluster.resource(NewNotes, "n").command("fancy", 0)
-        assert replica.multiplexer.levels["counter"] == 2
+    monkeypatch.setattr(RescueFolder, "keep_past", fail)
+    monkeypatch.setattr(RescueFolder, "extend_past", fail)
+    async with store.served("new") as (_, replica):
+        assert level(replica) == PROGRAM_LEVEL
+
+
+class Faulty(Notes):
+    can_be_tried = True
+
+    @folkmoot.command
+    def fail(self, context) -> None:
+        context.accept()
+        raise KeyError("a bug")
+
+
+async def test_the_first_transaction_after_an_upgrade_gets_its_corrections(tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        announce_level(patch, 6)
+        async with folkmoot.open(tmp_path) as cluster:
+            await cluster.counter("runs").add()
+
+    async def transact():
+        async with cluster.transaction() as t:
+            t.do(cluster.map("paid").set, "order", True)
+            t.do(cluster.resource(Faulty, "n").command, Faulty.fail)
+
+    async with folkmoot.open(tmp_path, machines=[Faulty]) as cluster:
+        with pytest.raises(folkmoot.FolkmootError):
+            await transact()
+        with pytest.raises(folkmoot.CommandError, match="broken"):
+            await cluster.map("paid").get("order")
+
+
+async def test_the_restore_of_an_old_backup_tells_topic_readers_what_it_discarded(tmp_path):
+    extract("0.6.0", tmp_path)
+    line = ["snapshot", "restore", f"{tmp_path}/one/backup.fm", f"--data-dir={tmp_path}/restored"]
+    options = ["--embedded", "--machine=tests.releases.old_data:Tally"]
+    assert await anyio.to_thread.run_sync(app.run, [*line, *options]) == 0
+    async with folkmoot.open(tmp_path / "restored", machines=[Tally]) as cluster:
+        topic = cluster.topic("snapshot/topic")
+        await topic.publish("after the restore")
+        async with topic.subscribe(since=100_000) as messages:
+            assert isinstance(await anext(messages), folkmoot.Resync)

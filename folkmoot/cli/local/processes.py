@@ -39,8 +39,7 @@ from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.core.types import NodeId
 from folkmoot.settings import config_sources
 from folkmoot.system.error_text import error_text
-from folkmoot.system.processes import ask_to_stop, start_child
-from folkmoot.system.processes import ending as ending
+from folkmoot.system.processes import ask_to_stop, ending, start_child
 from folkmoot.system.socket_options import allow_rebinding
 from folkmoot.transport.address import parse_address
 

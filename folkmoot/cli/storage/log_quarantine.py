@@ -12,8 +12,7 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from folkmoot.cli.storage.log_entries import entry_in
-from folkmoot.cli.storage.offline import StoppedMember, keep_owner, stopped_member
+from folkmoot.cli.storage.offline import stopped_member
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.resources.directory import TOGETHER
@@ -22,6 +21,9 @@ from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.metadata.known_faults import write_known_faults
+from folkmoot.offline.entries import entry_in
+from folkmoot.offline.member import StoppedMember
+from folkmoot.system.ownership import keep_owner
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options

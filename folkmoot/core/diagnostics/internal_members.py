@@ -2,9 +2,10 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Such members were released without a leading underscore, so they must keep working. They are omitted
-from `dir()` of an instance, which interactive shells complete from, and from the API reference.
-`dir()` of the class still has them: that would take a metaclass, which can break users' subclasses.
+Such members have no leading underscore, because other modules of the library call them. They are
+omitted from `dir()` of an instance, which interactive shells complete from, and from the API
+reference. `dir()` of the class still has them: that would take a metaclass, which can break users'
+subclasses.
 """
 
 from __future__ import annotations

@@ -36,8 +36,6 @@ SUCCESSOR_WAIT_S = 3 * MEASURE_S
 """How long a leader with a low disk delays commands while it tries to transfer leadership. This
 allows for new reports to arrive and for the transfer itself.
 """
-REPORTS_LEVEL = 4
-"""The lowest feature level at which a member understands SPACE frames."""
 ROUTINE_REPORTS_MAX = 32
 """The limit on disk space reports per MEASURE_S, beyond which those that show no shortage and
 little change are skipped. With a small disk reserve, every append triggers a measurement, and would
@@ -93,20 +91,13 @@ class ClusterSpace:
 
     # -- inputs ----------------------------------------------------------------------------------
 
-    def peer_up(self, node_id: NodeId, level: int) -> None:
-        """Handle a new link to a member that supports feature levels up to `level`.
-
-        The member is sent disk space reports only if `level` is at least REPORTS_LEVEL.
-        """
+    def peer_up(self, node_id: NodeId) -> None:
+        """Start sending disk space reports over a new link to a member."""
         self.peer_down(node_id)
-        if level >= REPORTS_LEVEL:
-            self._listeners.add(node_id)
+        self._listeners.add(node_id)
 
     def peer_down(self, node_id: NodeId) -> None:
-        """Forget a disconnected member's free space, and stop sending it disk space reports.
-
-        The member may reconnect with a release that does not understand such reports.
-        """
+        """Forget a disconnected member's free space, and stop sending it disk space reports."""
         self._listeners.discard(node_id)
         self._reports.pop(node_id, None)
 
@@ -218,9 +209,7 @@ class ClusterSpace:
                 self._send_shortage(node_id)
 
     def _send_shortage(self, node_id: NodeId) -> None:
-        term, is_listener = self._member.raft.term, node_id in self._listeners
-        frame = encode_shortage(term, self._enforced_shortage, names_member=is_listener)
-        self._post(node_id, frame)
+        self._post(node_id, encode_shortage(self._member.raft.term, self._enforced_shortage))
 
     def shortage_for(self, size_bytes: int) -> Shortage | None:
         """Return the shortage that prevents the leader from adding `size_bytes` of data, if any."""

@@ -109,14 +109,10 @@ class LinkMonitor:
         """Record that a new connection has become the link, and carries a HELLO."""
         self.state, self.due_at = LinkState.GREETING, now + self.step_timeout_s
 
-    def on_received(self, now: float, *, can_probe: bool = True) -> None:
-        """Record that a WELCOME or a RECEIPT has arrived, which shows that the link works.
-
-        `can_probe` is False for a member that sends no receipts. Its link then counts as working
-        until it closes.
-        """
+    def on_received(self, now: float) -> None:
+        """Record that a WELCOME or a RECEIPT has arrived, which shows that the link works."""
         self.state, self._worked_at, self._is_probing = LinkState.WORKING, now, False
-        self.due_at = now + self._probe_s if can_probe else math.inf
+        self.due_at = now + self._probe_s
 
     def closed(self, now: float, *, is_refused: bool = False) -> None:
         """Record the end of the link."""

@@ -27,7 +27,7 @@ class Encoding(NamedTuple):
 
 
 class CodecSupport:
-    """Whether the connected server accepts codec claims. A client's targets share one instance."""
+    """Whether a client's targets send codec claims, as they do from its first WELCOME on."""
 
     is_supported = False
 

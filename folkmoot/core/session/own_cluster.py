@@ -135,11 +135,6 @@ class OwnCluster:
         """Raise RemoteProtocolError unless the server reports the expected cluster name, if any."""
         if self._expected_name in ("", name):
             return
-        if name is None:  # not final: the server may be next in a rolling upgrade
-            raise RemoteProtocolError(
-                f"{address} does not report its cluster name, and client.cluster is "
-                f"{self._expected_name!r}: upgrade the server or unset client.cluster"
-            )
         self.refused(address, is_check=is_check)
         self._wrong_name = (
             f"{address} belongs to cluster {name!r:.80}, but client.cluster is "

@@ -149,6 +149,15 @@ class Flooded(TraceEvent):
         )
 
 
+@lazy_attrs.frozen
+class LevelRise:
+    """The entry at `index` has raised the feature level."""
+
+    index: int
+    old: int
+    new: int
+
+
 @lazy_attrs.define
 class Applied:
     """The results and events of a batch, which a server passes on to its own clients."""
@@ -165,6 +174,7 @@ class Applied:
     """The resources that broke in this batch."""
     found: list[Found] = attrs.field(factory=list)
     audited: list[Audited] = attrs.field(factory=list)
+    level_rise: LevelRise | None = None
     flooded: Flooded | None = None
     """A warning about the first resource whose events this batch omitted, if any."""
     resyncs: int = 0

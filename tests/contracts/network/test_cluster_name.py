@@ -3,7 +3,7 @@
 import pytest
 
 import folkmoot
-from folkmoot.core.errors import OtherCluster, RemoteProtocolError
+from folkmoot.core.errors import OtherCluster
 from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.testing import simulate
 
@@ -26,11 +26,4 @@ def test_client_waits_for_its_cluster_if_only_another_one_responds():
     cluster = OwnCluster(["ours", "theirs"], "orders")
     with pytest.raises(OtherCluster):
         cluster.check_name("theirs", "billing", is_check=False)
-    assert cluster.fatal_error() is None
-
-
-def test_server_that_reports_no_name_is_skipped():
-    cluster = OwnCluster(["old"], "orders")
-    with pytest.raises(RemoteProtocolError, match="upgrade the server"):
-        cluster.check_name("old", None, is_check=False)
     assert cluster.fatal_error() is None

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import closing, contextmanager
@@ -161,7 +160,7 @@ async def _through_all_steps(servers: Servers, work: Work, gaps: dict[str, float
 async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
     servers: Servers, tmp_path: Path
 ) -> None:
-    """The next release knows a higher level: it is in force once the upgrade is finished."""
+    """The next release knows a higher level: it is in force once every member runs it."""
     later = tmp_path / "later"
     shutil.copytree(ROOT / "folkmoot", later / "folkmoot")
     levels = later / "folkmoot" / "core" / "protocol" / "levels.py"
@@ -189,9 +188,6 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
                         while (await servers.members(1, 2, 3)).health != "healthy":  # noqa: ASYNC110
                             await anyio.sleep(0.05)
                     await anyio.sleep(0.5)
-            assert await servers.levels() == {"": PROGRAM_LEVEL}
-            finish = f"-m folkmoot upgrade finish --yes --url folkmoot://{servers.client[1]}"
-            await anyio.run_process([sys.executable, *finish.split()], stderr=None)
             with anyio.fail_after(20):
                 while await servers.levels() != {"": 99}:  # noqa: ASYNC110 - real processes
                     await anyio.sleep(0.05)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from folkmoot.core.server.link_monitor import LinkMonitor
 from folkmoot.core.session.liveness import Doubt
 from tests.search.planted.registry import plants
@@ -11,9 +13,10 @@ _ask = Doubt.ask
 
 
 @plants(LinkMonitor, "on_received")
-def links_never_probed(self: LinkMonitor, now: float, *, can_probe: bool = True) -> None:
+def links_never_probed(self: LinkMonitor, now: float) -> None:
     """A member trusts a link until it closes."""
-    _heard(self, now, can_probe=False)
+    _heard(self, now)
+    self.due_at = math.inf
 
 
 @plants(Doubt, "ask")

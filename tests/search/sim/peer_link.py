@@ -6,6 +6,7 @@ probe and to dial. A dial takes one round trip, including the greeting.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -145,7 +146,7 @@ class PeerLink:
         self._receipts = Stream(network, target.name, source.name, self._on_receipt)
         self._target_life, self._receipt_at = target_life, target.clock.now() + RECEIPT_S
         self._tell(self._monitor.connected)
-        self._tell(partial(self._monitor.on_received, can_probe=not network.options.datagrams))
+        self._tell(self._welcomed)
         source.on_link_changed(self.node_id, told)
         _when_running(target, partial(target.on_peer_hello, source.node_id))
 
@@ -194,6 +195,11 @@ class PeerLink:
             _when_running(target, partial(self._receipts.send, RECEIPT_FRAME))
         if data is not PING_FRAME:
             target.on_peer_bytes(self.source.node_id, data)
+
+    def _welcomed(self, now: float) -> None:
+        self._monitor.on_received(now)
+        if self.network.options.datagrams:  # such a link carries no probes, and never times out
+            self._monitor.due_at = math.inf
 
     def _on_receipt(self, stream: Stream, data: bytes | None) -> None:
         if data is None:

@@ -14,6 +14,7 @@ from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.ports import PeerPort
+from folkmoot.core.replica.serving.shared_workers import SharedWorkers
 
 
 class MemberMaintenance:
@@ -27,6 +28,7 @@ class MemberMaintenance:
         member_types: MemberTypes,
         peers: PeerPort,
         on_changed: Callable[[], None],
+        workers: SharedWorkers,
     ) -> None:
         self._member = local
         self._lifecycle = lifecycle
@@ -34,6 +36,7 @@ class MemberMaintenance:
         self._member_types = member_types
         self._peers = peers
         self._on_changed = on_changed
+        self._workers = workers
         self._followed: Configuration | None = None
         """The configuration that the peer links were last updated for."""
         self._due_at = -math.inf
@@ -48,7 +51,8 @@ class MemberMaintenance:
     def turn(self, now: float) -> None:
         """Do the membership work if it is due, `is_waiting` is set or the configuration changed."""
         is_changed = self.is_waiting or self._member.raft.configuration is not self._followed
-        if is_changed or now >= self._due_at:
+        # Raise the level as soon as the last older session ends, ahead of the next command.
+        if is_changed or now >= self._due_at or self._workers.is_pending:
             self._follow(now)
 
     def deadline(self) -> float:

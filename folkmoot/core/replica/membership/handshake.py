@@ -32,6 +32,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.identity import NO_CLUSTER
+from folkmoot.core.protocol.releases import TOO_OLD
 from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
@@ -447,7 +448,9 @@ def _parse_introduction(
 
 
 def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:
-    """Refuse a WELCOME with malformed machines or limits, before it reaches the main loop."""
+    """Refuse a WELCOME that is malformed or from too old a release, before the main loop does."""
+    if "receipts" not in announced:
+        raise RemoteProtocolError(f"member {node_id} {TOO_OLD}")
     calls = announced.get("calls", {})
     is_sound = (
         is_dict_of(int, announced.get("limits", {}))

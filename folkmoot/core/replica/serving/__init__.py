@@ -8,6 +8,7 @@ A request takes this path, which is also a good reading order:
 1. `clients.py` receives frames from a `ClientConnection` (`connection.py`), and dispatches them
    when `backlog.py` schedules them.
 2. `handshake.py` handles HELLO, and `sessions.py` opens, resumes and closes sessions.
+   `shared_workers.py` tracks the releases of the clients that may have to start a server.
 3. `command_gate.py` admits commands, with the help of `access_control.py` and `admission.py`.
    It either refuses a frame, or replaces each rejected command with a *marker*: an entry that uses
    the command's sequence number and only returns the error. Accepted frames go to

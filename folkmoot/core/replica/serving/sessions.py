@@ -34,6 +34,7 @@ from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
 from folkmoot.core.replica.serving.request_rate import RequestRate
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
+from folkmoot.core.replica.serving.shared_workers import SharedWorkers
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.apply_results import Ended, Opened
 from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
@@ -65,6 +66,7 @@ class ClientSessions:
         read_gate: ReadGate,
         answers: ClientOutput,
         meter: WorkMeter,
+        workers: SharedWorkers,
         why_closed: Callable[[], str],
         welcome: Callable[[ClientConnection], None],
     ) -> None:
@@ -77,6 +79,7 @@ class ClientSessions:
         self._read_gate = read_gate
         self._answers = answers
         self._meter = meter
+        self._workers = workers
         self._load = LoadGauge(router.counts, outstanding, meter)
         self._why_closed = why_closed
         self._welcome = welcome
@@ -209,6 +212,7 @@ class ClientSessions:
         connection.write_rate, connection.read_rate = RequestRate(now), RequestRate(now)
         connection.opening = b""
         self._table.by_session[session_id] = connection
+        self._workers.attached(connection)
 
     def keep_alive(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Route a KEEP_ALIVE frame to the log."""
@@ -299,6 +303,7 @@ class ClientSessions:
         """Queue SESSION_ENDED after the last results. The client may then open a new session."""
         connection = self._table.by_session.pop(ended.session_id, None)
         self._outstanding.detach(ended.session_id)
+        self._workers.ended(ended.session_id)
         self._report_loss(ended, connection)
         if connection is not None:
             connection.session_id = connection.resumed_at = connection.refused_from = 0

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli.common.machines import load_machine
 from folkmoot.core.errors import UsageError
+from folkmoot.offline.machines import load_machine
 
 LIMITER = """
 import folkmoot

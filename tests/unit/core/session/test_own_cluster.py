@@ -305,7 +305,6 @@ def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
     [
         ("prod", "", False),
         ("test", "belongs to cluster 'test'", True),
-        (None, "does not report its cluster name", False),
     ],
 )
 def test_a_server_must_report_the_configured_cluster_name(name, cause, is_final):

@@ -202,7 +202,7 @@ def test_a_reopened_resource_is_closed_only_once():
 
 def with_codecs() -> Targets:
     targets = Targets()
-    targets.support_codecs(True)
+    targets.welcomed()
     return targets
 
 
@@ -248,7 +248,8 @@ def test_a_codec_is_settled_only_while_the_resource_is_open(end):
 @pytest.mark.parametrize(("is_supported", "hint"), [(True, "json"), (False, "")])
 def test_a_new_target_inherits_the_codec_as_a_hint(is_supported, hint):
     targets = Targets()
-    targets.support_codecs(is_supported)
+    if is_supported:
+        targets.welcomed()
     targets.make("n", "map", 1, {}).codec.learn("json", 9)
     assert targets.new("n", "map", 1, {}).codec.hint == hint
 

@@ -7,7 +7,7 @@ import pytest
 from folkmoot.core.config import ClientConfig, TlsConfig
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.addresses import Addresses
-from tests.support.core.client_driver import Driver
+from tests.support.core.client_driver import CAPABLE, Driver
 
 
 def after_late_answer(silence_s=0.7):
@@ -61,7 +61,9 @@ def test_an_election_does_not_make_a_server_count_as_slow():
 def test_tls_crowd_waits_longer_before_a_second_handshake(directory, sessions, step_timeout_s):
     addresses = Addresses(["a:1"], ClientConfig(tls=TlsConfig(directory=directory)), Random(1))
     peer = addresses.next()
-    addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, b"id", 1, 1, "a:1", {"sessions": sessions})
+    addresses.welcomed(
+        peer, 0.0, PROTOCOL_VERSION, b"id", 1, 1, "a:1", CAPABLE | {"sessions": sessions}
+    )
     assert addresses.step_timeout_s == step_timeout_s
 
 

@@ -119,17 +119,16 @@ def test_an_error_is_reported_if_the_command_cannot_be_repeated(client, target, 
 
 
 @pytest.mark.parametrize(("is_left", "resource_id"), [(False, 5), (True, 0)])
-def test_a_resent_claim_is_marked_or_dropped_for_an_older_server(
-    client, target, is_left, resource_id
-):
+def test_a_resent_claim_is_marked(client, target, is_left, resource_id):
     target.learn(5)
     send(client, command := write(target))
     if is_left:
         target.leave()
-    for limits, config in ({}, {}), (LIMITS, {CODEC_KEY: [DEFAULT_CODEC, True, resource_id, True]}):
+    config = {CODEC_KEY: [DEFAULT_CODEC, True, resource_id, True]}
+    for _ in range(2):
         client.lose()
         client.wait_for_attempt()
-        client.accept(limits=limits)
+        client.accept(limits=LIMITS)
         client.session()
         assert operations(client)[-1] == [["n", "map", 1, config], "a", [DEFAULT_CODEC]]
         assert client.core.pipeline.flight_bytes == len(command.body)

@@ -22,7 +22,7 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
-from tests.support.core.scratch import Log, named
+from tests.support.core.scratch import Log, named, older_member
 from tests.support.replica.membership import of_three
 from tests.support.state.fault_votes import restart
 
@@ -310,11 +310,11 @@ def test_a_resource_is_opened_in_a_version_that_all_members_know(by_name: bool) 
     operation.append(fence)
     members = of_three(log)
     members.on_received(NodeId(2), **told(Registry.of([Second])))
-    for versions, expected in (({}, 2), ({"sum": 1}, 1)):
+    for versions, expected in (({"sum": 2}, 2), ({"sum": 1}, 1)):
         members.on_received(NodeId(3), versions)
         group = client.group(operation)
         group.decoded = [operation]
-        (found,) = admitted(group, log.mux, members).decoded
+        (found,) = admitted(group, log.mux, members, older_member).decoded
         assert (found[0] if by_name else found[2]) == ["s", "sum", expected, {}]
         assert found[3] == fence
 

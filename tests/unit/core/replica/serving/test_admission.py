@@ -15,7 +15,7 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resources.resource_types import CONFIG_BYTES_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.support.core.scratch import Client, Log
+from tests.support.core.scratch import Client, Log, older_member
 from tests.support.replica.membership import configuration, of_three
 
 LIMITS = LimitsConfig(key_bytes_max=10, value_bytes_max=100, name_bytes_max=20)
@@ -59,7 +59,7 @@ def test_a_command_that_can_never_be_right_is_a_marker_in_the_log(
     good = [["n", "counter", 1, {}], "add", [1]]
     group = client.group(good, operation, good)
     group.decoded = [good, operation, good]
-    found = admitted(group, log.mux, MemberTypes())
+    found = admitted(group, log.mux, MemberTypes(), older_member)
     assert [one[1] for one in found.decoded] == ["add", "refuse", "add"]
     assert len(found.payload) < 500
     (results,) = log.batch(found).results
@@ -78,7 +78,7 @@ def test_a_configuration_that_the_machine_refuses_creates_nothing(by_name: bool)
     operation = [reference, "add", [1]] if by_name else [0, "open", reference]
     group = client.group(operation)
     group.decoded = [operation]
-    found = admitted(group, log.mux, MemberTypes())
+    found = admitted(group, log.mux, MemberTypes(), older_member)
     (results,) = log.batch(found).results
     text = "configuration of a counter: a counter has no setting 'bad'; it has "
     assert results.errors is not None
@@ -159,7 +159,7 @@ def test_a_marker_is_small_however_long_the_reason_is() -> None:
     operation: list[Any] = [["n", "counter", 1, {"x" * 3000: 1}], "add", [1]]
     group = client.group(operation)
     group.decoded = [operation]
-    assert len(admitted(group, log.mux, MemberTypes()).payload) < 500
+    assert len(admitted(group, log.mux, MemberTypes(), older_member).payload) < 500
 
 
 def test_a_frame_in_which_all_is_right_is_taken_as_it_came() -> None:
@@ -167,7 +167,9 @@ def test_a_frame_in_which_all_is_right_is_taken_as_it_came() -> None:
     operations: list[Any] = [[MAP, "set", ["k" * 10, b"x" * 100]], [1, "what", [1]]]
     group = client.group(*operations)
     group.decoded = operations
-    assert admitted(group, log.mux, MemberTypes()) is group, "apply says that there is no 1"
+    assert admitted(group, log.mux, MemberTypes(), older_member) is group, (
+        "apply says that there is no 1"
+    )
 
 
 def test_a_new_resource_must_be_of_a_type_that_all_members_know() -> None:
@@ -178,8 +180,6 @@ def test_a_new_resource_must_be_of_a_type_that_all_members_know() -> None:
     operations = [new, [MAP, "clear", []], [0, "open", ["n", "map", 1, {}]]]
     assert doubts(operations, log.mux, members) == {}, "nobody was heard, and it is in force"
     members.on_received(NodeId(2), {"map": 1, "lock": 2})
-    members.on_received(NodeId(3), {})
-    assert doubts(operations, log.mux, members) == {}, "3 is of a release that does not tell"
     members.on_received(NodeId(3), {"lock": 1})
     found = doubts(operations, log.mux, members)
     assert sorted(found) == [0, 2], "what exists may be used"
