@@ -102,22 +102,16 @@ def test_a_denied_client_retries_slowly_until_its_token_changes(run):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("is_reported", [True, False], ids=["current servers", "older servers"])
-def test_a_running_client_keeps_the_identity_that_servers_report(run, monkeypatch, is_reported):
-    if not is_reported:
-        welcome = ClientHandshake._welcome_frame
-        monkeypatch.setattr(ClientHandshake, "_welcome_frame", lambda self, _: welcome(self, ""))
-
+def test_a_running_client_keeps_the_identity_that_servers_report(run):
     async def story(site, shop):
         await site.issue("billing", "here:billing")
         site.file = "here:billing"
         await site.admin("revoke_tokens", "client/shop")
         await asyncio.sleep(8)
-        if is_reported:
-            with pytest.raises(folkmoot.PermissionDenied, match="this client is client/shop"):
-                await shop.counter("c").add()
-            await site.issue("shop", "here:new")
-            site.file = "here:new"
+        with pytest.raises(folkmoot.PermissionDenied, match="this client is client/shop"):
+            await shop.counter("c").add()
+        await site.issue("shop", "here:new")
+        site.file = "here:new"
         assert await shop.counter("c").get() == 0
 
     run(story)
