@@ -28,11 +28,10 @@ from folkmoot.core.server.hangs.watch import logging_hangs
 from folkmoot.core.server.lost_entries import LostEntries
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.backups.backup_file import COUNTS_DOWNTIME, BackupResource, BackupWriter
+from folkmoot.core.storage.backups.backup_file import BackupResource, BackupWriter
 from folkmoot.core.storage.backups.encrypted_backup import encrypting
 from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import PublicKey
-from folkmoot.core.storage.layout import COUNT_DOWNTIME
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.version import __version__
 from folkmoot.offline.member import any_member, replayed, stopped_member
@@ -240,8 +239,7 @@ def saved_offline(
         writer = file.begin(archive.encoded, archive.public_key, archive.file_keys)
         _copy(reporter, file, archive, writer)
         counted = anyio.run(read_back, writer)
-        setting = COUNTS_DOWNTIME if (directory / COUNT_DOWNTIME).exists() else ""
-        file.finish(writer, f"{creator()}, from {directory}{setting}", counted)
+        file.finish(writer, f"{creator()}, from {directory}", counted)
         is_erased = not member.store.snapshot.unerased_files(member.store.compaction.index)
         erased = is_erased if erase else None
         yield Saved(

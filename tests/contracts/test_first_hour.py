@@ -179,7 +179,7 @@ def test_a_schedule_has_a_time_zone():
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs a boot ID")
 def test_leases_and_ttls_age_while_the_directory_is_closed():
-    with folkmoot.sync.open(URL, count_downtime=True) as cluster:
+    with folkmoot.sync.open(URL) as cluster:
         cluster.map("m").set("k", 1, ttl=4)
         cluster.lock("l").acquire(lease=cluster.lease(ttl=4))
     time.sleep(6)

@@ -48,6 +48,8 @@ class TimeOrigin(NamedTuple):
 
     term: int
     clock_s: float
+    unproved_ms: int = 0
+    """The time since that term for which the wall clock is the only evidence."""
 
     def log_time(self, log: LogView, now: float) -> int:
         """Return the log time at `now`, or the last entry's if the log ends in another term."""

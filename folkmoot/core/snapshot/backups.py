@@ -167,8 +167,7 @@ class Backups:
         if backup.reader is not None and backup.reader.index >= index:
             archive = backup.reader.archive
             keys = {"public_key": archive.public_key, "file_keys": archive.file_keys}
-            flags = {"erased": backup.is_erased, "count_downtime": archive.counts_downtime}
-            reply({"phase": "ready", "table": archive.encoded, **flags, **keys})
+            reply({"phase": "ready", "table": archive.encoded, "erased": backup.is_erased, **keys})
             return
         if self._is_covered(index) and not backup.is_opening:
             if erases and not backup.has_asked_to_erase:

@@ -27,7 +27,6 @@ class ArchivePort(Protocol):
     encoded: bytes
     """The serialized form of `table`."""
     id: bytes
-    counts_downtime: bool
     public_key: str
     file_keys: list[list[bytes]]
     """The files' encryption keys, which a backup needs together with `public_key`. Both fields are

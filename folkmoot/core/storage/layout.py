@@ -26,13 +26,7 @@ TAIL_MARKER_PREFIX = "unsynced."
 """Followed by a term whose last entries may have been acknowledged without a sync."""
 
 CLOCK = "clock"
-"""Relates log time to the boot clock. See `core/server/downtime.py`."""
-COUNT_DOWNTIME = "count_downtime"
-"""An empty file that makes log time include the time during which no server runs."""
-DOWNTIME_UNREPORTED, DOWNTIME_REPORTED = "downtime.unreported", "downtime.reported"
-"""A server creates the first when downtime has delayed a duration. The client that renames it to
-the second logs the warning, because a background server's log is rarely read.
-"""
+"""Relates log time to the host's clocks. See `core/server/downtime.py`."""
 
 LOG_DIR = "log"
 """The segments of the log."""
@@ -77,7 +71,7 @@ OPENED_AT_STARTUP = (LOCK, MANIFEST, HARD_STATE, APPLIED, OUTCOMES)
 """A server needs read and write access to these, and to the files that the manifest lists."""
 NEEDED_FOR_REPLAY = (HARD_STATE, KNOWN_FAULTS, APPLIED, OUTCOMES)
 """A copy of the directory includes these, besides the manifest and the files that it lists."""
-WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR, COUNT_DOWNTIME)
+WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR)
 """The top-level names that a restore creates, and may remove after an interrupted attempt."""
 
 

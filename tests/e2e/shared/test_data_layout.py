@@ -31,7 +31,7 @@ def unknown_files(root):
 def test_a_used_directory_has_only_files_that_the_layout_names(tmp_path):
     root = tmp_path / "data"
     url = f"shared://{root}"
-    with folkmoot.sync.open(url, count_downtime=True) as cluster:
+    with folkmoot.sync.open(url) as cluster:
         for number in range(3):
             with cluster.lock("lock"):
                 cluster.map("map").set(str(number), number, ttl=60)

@@ -73,11 +73,16 @@ class EntryFrame:
         self._changes = changes
         self._ends = SessionEnd(context, sessions, changes, directory.itself)
 
-    def begin(self, first_index: int, time: int) -> Applied:
-        """Start a batch at this log time, and return the object that collects its output."""
+    def begin(self, first_index: int, time: int, unproved_ms: int = 0) -> Applied:
+        """Start a batch at this log time, and return the object that collects its output.
+
+        `unproved_ms` is the part of the time since the previous batch that may not have passed.
+        """
         context = self.context
         self.applied = Applied()
         context.begin_batch(first_index, time, self.applied, self.work_allowance)
+        if unproved_ms:
+            self._postpone_leases_and_lock_delays(unproved_ms)
         if self._sessions.leases.by_number:
             self.expire_leases()
         if self._deadlines.count_all:
@@ -87,6 +92,14 @@ class EntryFrame:
         if context.effect == first_index:
             context.forget_effects()
         return self.applied
+
+    def _postpone_leases_and_lock_delays(self, by_ms: int) -> None:
+        """Move the deadlines that keep two holders apart, and so must never come early."""
+        self._sessions.leases.clock.offset_ms -= by_ms
+        resources = self._directory.resources
+        delayed = [key for key, one in resources.items() if one.machine.folkmoot_is_delayed]
+        for resource_id in sorted(delayed):
+            self.context.call_hook(resources[resource_id], "folkmoot_extend_delay", by_ms)
 
     def expire_leases(self) -> None:
         """End the leases that are due, as many as one batch can afford."""

@@ -8,7 +8,7 @@ ways:
 - Sessions send its commands (`commands.py`) and receive its events, as its *followers*.
 - Only a renewal extends it. An election does not, so it expires while a batch is applied, like a
   state machine's deadline, and needs no entry from the leader.
-- It expires on the *lease clock*: log time, plus the downtime that a sole member could prove.
+- It expires on the *lease clock*: log time, with exactly the downtime that a sole member proved.
 
 The lease clock never runs faster than real time. A client that is told that N ms remain may
 therefore rely on the lease for N ms, counted from when it sent its request.
@@ -93,11 +93,13 @@ class Lease(Session):
 
 @lazy_attrs.define
 class LeaseClock:
-    """The clock on which leases expire: log time plus `offset_ms` of proven downtime.
+    """The clock on which leases expire: log time plus `offset_ms`.
 
     Log time pauses without a leader. To measure the pause, the server of a single-server cluster
     logs an *anchor* in each Raft term: its host's boot ID, and the time since boot minus log time.
     If two anchors have the same boot ID, their difference is real time that log time missed.
+
+    The offset falls by any unproved downtime that log time counts (`core/server/downtime.py`).
     """
 
     offset_ms: int = 0

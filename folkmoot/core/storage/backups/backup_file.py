@@ -34,8 +34,6 @@ from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 from folkmoot.transport.codec import pack, unpack
 
 READ_BYTES = 1 << 20
-COUNTS_DOWNTIME = "; count_downtime is on"
-"""Ends `made_by` if the directory had that setting. Earlier releases would reject a new field."""
 _MAGIC = b"FMBACKUP"
 _VERSION = 1
 _HEAD = struct.Struct("<8sIII")

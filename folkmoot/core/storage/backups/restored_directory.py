@@ -19,7 +19,7 @@ from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.protocol.snapshot_data import RecordKey
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.backups.backup_file import COUNTS_DOWNTIME, Backup
+from folkmoot.core.storage.backups.backup_file import Backup
 from folkmoot.core.storage.disk.files import Files
 from folkmoot.core.storage.log.segment import Segment
 from folkmoot.core.storage.metadata.hard_state import HardStateFile
@@ -79,8 +79,6 @@ def write_directory(
     state = HardStateFile.create(files, *owner)
     state.replace(HardState(content.batch.term))
     segment = _write_log(files, content, owner)
-    if backup.description().made_by.endswith(COUNTS_DOWNTIME):
-        files.create(layout.COUNT_DOWNTIME)
     files.sync_dir()
     manifest = Manifest(
         *owner,

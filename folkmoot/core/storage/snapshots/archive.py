@@ -15,7 +15,6 @@ import attrs
 from folkmoot.core.protocol.snapshot_files import ArchiveFile, ArchiveTable, archive_id
 from folkmoot.core.storage.damage import Damage
 from folkmoot.core.storage.disk.files import Files
-from folkmoot.core.storage.layout import COUNT_DOWNTIME
 from folkmoot.core.storage.log.segment import corrupt
 from folkmoot.core.storage.metadata.manifest import Manifest
 from folkmoot.core.storage.snapshots.snapshot_file import file_name, read_blocks, read_header
@@ -45,7 +44,6 @@ class Archive:
         for name in self._names:
             with self._damage.reading(name):
                 self._headers.append(read_header(files, name))
-        self.counts_downtime = COUNT_DOWNTIME in files.list()
         store.pin(self._entries)
         keys, ciphers = files.keyring.keys, [header.cipher for header in self._headers]
         self.public_key = str(keys[-1].public) if keys else ""

@@ -11,7 +11,7 @@ from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk import directory_lock, files, guarded
 from folkmoot.core.storage.disk.files import DirectoryFiles, replace_file
 from folkmoot.core.storage.disk.guarded import GuardedFiles
-from folkmoot.core.storage.opening import opened, warn_of_saved_copies
+from folkmoot.core.storage.opening import warn_of_saved_copies
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 SEGMENT, ITEMS = "log/0000000001.seg", "prefix/0000000001.items"
@@ -213,19 +213,3 @@ def test_an_unwritable_directory_can_still_be_locked(tmp_path, monkeypatch, code
     with pytest.raises(DirectoryLocked):
         directory_lock.DirectoryLock(tmp_path)
     lock.close()
-
-
-@pytest.mark.anyio
-@pytest.mark.parametrize("is_counted", [False, True])
-async def test_downtime_is_either_counted_or_reported(tmp_path, caplog, is_counted):
-    class NewServer:
-        async def __aenter__(self):
-            for name in "MANIFEST", layout.DOWNTIME_UNREPORTED:
-                (tmp_path / name).touch()
-
-        async def __aexit__(self, *_):
-            pass
-
-    async with opened(str(tmp_path), NewServer(), count_downtime=is_counted):
-        assert (tmp_path / layout.COUNT_DOWNTIME).exists() == is_counted
-    assert caplog.text.count("was paused") == (not is_counted)
