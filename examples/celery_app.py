@@ -32,7 +32,7 @@ app.conf.broker_transport_options = {
 app.conf.beat_schedule = {
     "reminders": {"task": "examples.celery_app.send_reminders", "schedule": 1.0},
 }
-cluster = folkmoot.sync.open(require_url=True)
+cluster = folkmoot.sync.open()
 
 
 @app.task

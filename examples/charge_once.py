@@ -16,6 +16,7 @@ the bank for an existing charge. That request carries the new token, so no earli
 afterwards.
 """
 
+import os
 import random
 
 import anyio
@@ -98,7 +99,8 @@ async def wake_up_late(cluster: folkmoot.Cluster, bank: Bank) -> None:
 
 async def main() -> None:
     bank = Bank()
-    async with folkmoot.open() as cluster:
+    url = os.environ.get("FOLKMOOT_URL", "memory://")
+    async with folkmoot.open(url) as cluster:
         async with anyio.create_task_group() as tasks:
             for name in ("worker-1", "worker-2", "worker-3"):
                 tasks.start_soon(work, cluster, bank, name)

@@ -36,7 +36,7 @@ async def report(cluster: folkmoot.Cluster, term: folkmoot.Term[None]) -> None:
 async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
     """At shutdown, resign, let the running jobs finish, and then close the cluster."""
     async with (
-        folkmoot.open(require_url=True) as cluster,
+        folkmoot.open() as cluster,
         cluster.queue("emails", str).worker(partial(send_receipt, cluster), ttl=60),
         cluster.election("reporter").campaign(on_elected=partial(report, cluster)),
     ):

@@ -28,7 +28,7 @@ class Rollout(BaseModel, frozen=True):
 OFF = Rollout()
 
 app = Flask(__name__)
-cluster = folkmoot.sync.open(require_url=True)
+cluster = folkmoot.sync.open()
 # Each worker loads the view on first use. It survives `folkmoot resource delete flags`.
 flags = cluster.map("flags", Rollout).cached(timeout=5, follow=True)
 

@@ -15,7 +15,7 @@ import folkmoot
 import folkmoot.sync
 
 app = Flask(__name__)
-cluster = folkmoot.sync.open(require_url=True)
+cluster = folkmoot.sync.open()
 receipts = cluster.map("receipts")
 
 

@@ -26,7 +26,7 @@ celery = Celery("reports", broker="filesystem://")
 celery.conf.broker_transport_options = dict.fromkeys(
     ["data_folder_in", "data_folder_out", "control_folder"], FOLDER
 )
-cluster = folkmoot.sync.open(require_url=True)
+cluster = folkmoot.sync.open()
 
 
 @app.post("/reports/{number}", status_code=202)

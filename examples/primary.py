@@ -46,7 +46,7 @@ def demote(term: folkmoot.sync.Term[Any]) -> None:
 
 
 def main(path: Path, health_check: list[str]) -> None:
-    with folkmoot.sync.open(require_url=True) as cluster:
+    with folkmoot.sync.open() as cluster:
         election = cluster.election("primary", str)
         while True:
             lease = own_lease(cluster, path)

@@ -15,6 +15,7 @@ reader falls too far behind, it delivers a `Resync` with the map's current conte
 If you need only the current values, use a cached view instead, as feature_flags.py does.
 """
 
+import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -60,7 +61,8 @@ class Flags:
 
 
 async def main() -> None:
-    async with folkmoot.open() as cluster, anyio.create_task_group() as tasks:
+    url = os.environ.get("FOLKMOOT_URL", "memory://")
+    async with folkmoot.open(url) as cluster, anyio.create_task_group() as tasks:
         shared, flags = cluster.map("flags", str), Flags()
         revision = await shared.set("dark-mode", "off")
         tasks.start_soon(flags.follow, cluster)

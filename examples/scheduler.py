@@ -15,6 +15,7 @@ the term has ended, even if this process has not noticed yet.
 A program that has other work, such as a web server, should use `campaign()` instead.
 """
 
+import os
 import sys
 from contextlib import suppress
 
@@ -42,7 +43,8 @@ async def worker(cluster: folkmoot.Cluster, name: str) -> None:
 
 async def three_workers() -> None:
     """Run three workers, and transfer the leadership twice."""
-    async with folkmoot.open() as cluster, anyio.create_task_group() as tasks:
+    url = os.environ.get("FOLKMOOT_URL", "memory://")
+    async with folkmoot.open(url) as cluster, anyio.create_task_group() as tasks:
         election = cluster.election("scheduler", str)
         async with election.watch() as changes:
             for name in ("worker-1", "worker-2", "worker-3"):

@@ -22,7 +22,7 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.snapshot.new_cluster import Beginning, beginning
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage import layout
+from folkmoot.core.storage import layout, new_directory
 from folkmoot.core.storage.backups.backup_file import Backup
 from folkmoot.core.storage.backups.encrypted_backup import decrypting
 from folkmoot.core.storage.backups.restored_directory import FirstContent, write_directory
@@ -153,7 +153,7 @@ def _refuse_existing(directory: Path) -> None:
         )
     if directory.exists() and not directory.is_dir():
         raise UsageError(f"{directory} is not a directory")
-    if directory.is_dir() and (names := sorted(os.listdir(directory))):
+    if directory.is_dir() and (names := new_directory.contents(directory)):
         raise UsageError(
             f"{directory} is not empty (it contains {names[0]}); choose another directory"
         )
@@ -183,6 +183,7 @@ def _build(
         if not disk.CAN_MOVE_OPEN_FILES:
             files.close()
         try:
+            (directory / layout.GIT_IGNORE).unlink(missing_ok=True)
             disk.rename_directory(staging, directory.absolute())
         except OSError as error:
             raise UsageError(
@@ -218,5 +219,5 @@ def _clear(path: Path) -> None:
     for one in path.iterdir():
         if one.is_dir():
             shutil.rmtree(one)
-        elif one.name != layout.LOCK:
+        elif one.name not in (layout.LOCK, layout.GIT_IGNORE):
             one.unlink()

@@ -34,6 +34,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.storage import new_directory
 from folkmoot.system import disk
 from folkmoot.system.disk import read_key_file
 from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, check_name, subject_of
@@ -79,6 +80,7 @@ def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) ->
     name = _name(cluster, f"authority of {cluster}")
     made = _certify(name, key, extensions, timedelta(days=days), None)
     _check_replaceable(directory / AUTHORITY)
+    new_directory.check_path(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write(directory / AUTHORITY_KEY, _pem_of_key(key), mode=0o600)
     _write(directory / AUTHORITY, made.public_bytes(Encoding.PEM))

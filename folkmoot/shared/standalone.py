@@ -20,6 +20,7 @@ from folkmoot.core.raft import Configuration
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.storage.opening import require_working_locks
 from folkmoot.node import Node
 from folkmoot.offline.trial_process import TrialProcess, TrialRequest
 from folkmoot.shared import directory
@@ -122,8 +123,10 @@ class StandaloneNode(Node):
             )
 
     def _prepare(self) -> bool:
+        is_exclusive = self.config.storage.exclusive_volume
+        require_working_locks(self._layout.root, is_exclusive=is_exclusive)
         try:
-            directory.validate(self._layout.root)
+            directory.validate(self._layout.root, is_exclusive=is_exclusive)
             directory.create(self._layout)
         except (StorageError, OSError) as error:
             loggers.server.warning("serving TCP only, not shared://: %s", error)

@@ -35,6 +35,7 @@ from folkmoot.cli.local.ports import HOST, Reservation
 from folkmoot.cli.local.ports import free_ports as free_ports
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
+from folkmoot.core.storage import new_directory
 from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.core.types import NodeId
 from folkmoot.settings import config_sources
@@ -418,7 +419,9 @@ def why_taken(address: str) -> OSError | None:
 
 def write_layout(directory: Path, members: Sequence[Member], *, tls: bool = False) -> None:
     """Write a configuration file for each server, and certificates where they are wanted."""
+    new_directory.check_path(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    new_directory.claim_if_empty(directory)
     cluster = f"local-{secrets.token_hex(3)}"
     tables = "".join(
         f"\n[[members]]\nnode_id = {member.node_id}\n"

@@ -105,7 +105,6 @@ def up(
         ready_s = options.at_least(READY_TIMEOUT_S)
         code = running.run(lambda signals: add_server(options, machines), is_stream=True)
         return ExitCode.OK if code > 128 else code
-    options.warn_if_unexpanded(data)
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
         cluster.add_pages()
         teller = Teller(options.out, cluster, verbose=verbose)

@@ -46,7 +46,6 @@ def init(options: Options, cluster: str, days: int, directory: Path) -> None:
     Anyone with its private key, ca.key, can impersonate a server. Keep that file off the server
     hosts.
     """
-    options.warn_if_unexpanded(directory)
     found = _certificates().make_authority(directory, cluster, days)
     options.applied = "yes"
     options.out.show(

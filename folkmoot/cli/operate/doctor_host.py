@@ -27,12 +27,13 @@ from folkmoot.core.replica.membership.founding import check_founder
 from folkmoot.core.server.self_report import host_facts, settings_of
 from folkmoot.core.server.stored_members import check_owner
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.storage import layout
+from folkmoot.core.storage import layout, new_directory
 from folkmoot.core.storage.backups import rescue_folder
 from folkmoot.core.storage.backups.live_copy import current_manifest
 from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.log.segment import Segment
+from folkmoot.core.storage.opening import require_working_locks
 from folkmoot.core.storage.recovery import check_has_no_data
 from folkmoot.core.storage.snapshots.snapshot_file import read_header
 from folkmoot.core.storage.snapshots.stored_snapshot import file_names
@@ -138,6 +139,7 @@ def _writable(wanted: Path) -> Path:
 
 def _audit(config: NodeConfig) -> Iterator[Finding]:
     if config.audit.directory:
+        new_directory.check_path(config.audit.directory)
         _writable(Path(config.audit.directory).resolve())
         yield Finding(State.OK, "audit trail", config.audit.directory)
 
@@ -181,7 +183,9 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
 
 
 def _directory(config: NodeConfig) -> Iterator[Finding]:
+    new_directory.check_path(config.data_dir)
     wanted = Path(config.data_dir or "").resolve()
+    require_working_locks(wanted, is_exclusive=config.storage.exclusive_volume)
     try:
         place = _writable(wanted)
         for path in _stored_files(wanted):

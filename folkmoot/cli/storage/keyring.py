@@ -39,7 +39,9 @@ def init(options: Options, file: Path) -> None:
     folkmoot keyring init cluster.keys
     FOLKMOOT_STORAGE_KEYRING=cluster.keys folkmoot server ...
     """
-    options.warn_if_unexpanded(file.parent)
+    from folkmoot.core.storage import new_directory
+
+    new_directory.check_path(file.parent)
     with _alone_with(file):
         if file.exists():
             raise UsageError(f"{file} already exists; `folkmoot keyring rotate` adds a key to it")

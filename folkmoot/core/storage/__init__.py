@@ -18,8 +18,8 @@ Read the package in this order:
 5. `snapshots/` compacts the log, and stores snapshots from other members.
 6. `backups/` has backup files and restore points.
 
-`keyring.py` and `cipher.py` provide encryption at rest. Clients import `layout.py` and
-`opening.py`, so this file must import nothing.
+`keyring.py` and `cipher.py` provide encryption at rest. Clients import `layout.py`,
+`new_directory.py` and `opening.py`, so this file must import nothing.
 
 May import `core.budget`, the core's helper packages and `transport`.
 """

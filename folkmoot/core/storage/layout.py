@@ -44,6 +44,8 @@ was removed or replaced. Only an operator reads or deletes it.
 """
 SHARED_DIR = ".shared"
 """The sockets, locks and server log of `shared://`, but no data. See `shared/layout.py`."""
+GIT_IGNORE = ".gitignore"
+"""Keeps a store out of git. It is written only into an empty directory."""
 
 # A file that is replaced atomically is first written under one of these names.
 NEW_MANIFEST = f"{MANIFEST}.new"
@@ -71,7 +73,7 @@ OPENED_AT_STARTUP = (LOCK, MANIFEST, HARD_STATE, APPLIED, OUTCOMES)
 """A server needs read and write access to these, and to the files that the manifest lists."""
 NEEDED_FOR_REPLAY = (HARD_STATE, KNOWN_FAULTS, APPLIED, OUTCOMES)
 """A copy of the directory includes these, besides the manifest and the files that it lists."""
-WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR)
+WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR, GIT_IGNORE)
 """The top-level names that a restore creates, and may remove after an interrupted attempt."""
 
 

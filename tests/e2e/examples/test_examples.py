@@ -134,6 +134,7 @@ def test_each_example_prints_its_expected_output_in_process(
     name: str, backend: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv("FOLKMOOT_URL", raising=False)
+    monkeypatch.delitem(sys.modules, "folkmoot.testing.plugin")  # it would supply a missing URL
     monkeypatch.setattr(sys, "argv", [name])
     path = str(EXAMPLES / f"{name}.py")
     if name == "embedded_member":  # on ports that are free, whatever else runs here

@@ -120,23 +120,3 @@ def test_a_peer_of_another_user_is_rejected(monkeypatch):
 def test_the_interpreter_is_found_under_uwsgi(monkeypatch):
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi")
     assert launcher.interpreter().startswith(f"{sys.prefix}/bin/python")
-
-
-@pytest.mark.parametrize(
-    ("path", "warns"),
-    [
-        ("127.0.0.1:7400", True),
-        ("./x?timeout=5", True),
-        ("data", False),
-        ("./a:1", False),
-        ("var/lib/app", True),
-        ("./var/lib/app", False),
-        ("my-app/data", False),
-    ],
-)
-def test_a_new_path_that_looks_like_a_mistake_warns(tmp_path, monkeypatch, caplog, path, warns):
-    monkeypatch.chdir(tmp_path)
-    folkmoot.open(f"shared://{path}")
-    (tmp_path / path).mkdir(parents=True)
-    folkmoot.open(f"shared://{path}")
-    assert caplog.text.count("literal path") == warns

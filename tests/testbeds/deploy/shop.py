@@ -31,7 +31,7 @@ def work(job):
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 sys.excepthook = lambda *error: record("".join(traceback.format_exception(*error)))
-with folkmoot.sync.open(require_url=True) as cluster:
+with folkmoot.sync.open() as cluster:
     jobs, counter = cluster.queue("jobs", str), cluster.counter(f"{NAME}/count")
     with cluster.mutex(f"{NAME}/mutex"), cluster.lock(NAME) as held, jobs.worker(work, ttl=60):
         record("started")

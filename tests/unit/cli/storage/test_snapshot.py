@@ -205,6 +205,7 @@ def test_a_directory_is_made_of_it_for_its_configuration_only(
     assert (made["epoch"], made["resources"], made["sessions_ended"]) == (1, 2, 1)
     assert made["index"] > 1_000_000_000
     assert sorted(one.name for one in directory.iterdir()) == [
+        ".gitignore",
         *("LOCK", "MANIFEST", "hard_state", "log", "prefix"),
     ]
     assert os.name == "nt" or stat.S_IMODE(directory.stat().st_mode) == 0o700

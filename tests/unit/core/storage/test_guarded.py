@@ -191,7 +191,7 @@ def test_the_hooks_of_a_fork_disable_only_locked_directories(root, tmp_path, mon
     closed.close()
     files._after_fork()
     guarded._after_fork()
-    assert (locked._watch.files, closed.list()) == ({}, ["LOCK"])
+    assert (locked._watch.files, closed.list()) == ({}, [".gitignore", "LOCK"])
     with pytest.raises(StorageError, match="this is its fork"):
         locked.list()
 
