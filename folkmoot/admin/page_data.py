@@ -379,12 +379,18 @@ def _topic(answer: dict[str, Any], most: int) -> dict[str, object]:
 
 
 def _note_owners(connection: Conversation, parties: list[dict[str, Any]]) -> None:
-    """Mark the holders and waiters that are leases, or whose sessions have ended."""
-    table = connection.server.replica.multiplexer.sessions
+    """Mark the holders and waiters that are leases, are silent, or whose sessions have ended."""
+    replica = connection.server.replica
+    now_ms = replica.local.estimated_log_time()
     for party in parties:
-        if left := table.leaving.get(party["session"]):
-            party.update(client=left.client_name, has_ended=True)
-        if (owner := left or table.get(party["session"])) and owner.is_lease:
+        if (owner := replica.multiplexer.sessions.find_holder(party["session"])) is None:
+            continue
+        if owner.ended:
+            party.update(client=owner.client_name, has_ended=True)
+            party["awaits_process"] = owner.outlasts_silence
+        elif silent_ms := owner.silence_ms(now_ms):
+            party["silent_s"] = silent_ms / 1000
+        if owner.is_lease:
             party["is_lease"] = True
 
 

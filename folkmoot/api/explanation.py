@@ -22,6 +22,7 @@ _ASKED = {
 }
 _TAKEN = {
     "absent": "the waiting process was stopped or had ended",
+    "ttl": "its ttl had passed, and its process was silent",
     "resigned": "it has resigned",
     "resized": "a resize left fewer permits than it requested",
     "deleted": "the resource was deleted",

@@ -1,7 +1,6 @@
-"""The sessions of a blocking cluster: starting, replacing and closing them.
+"""The session of a blocking cluster: starting, replacing and closing it.
 
-A cluster has one client, and on `shared://` may open a second for its mutexes. `generated.py` has
-the public class.
+`generated.py` has the public class.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import contextvars
 import os
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
@@ -21,7 +20,6 @@ import anyio.lowlevel
 
 from folkmoot.api.closing import Closing
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
-from folkmoot.core.client.client import Client
 from folkmoot.core.client.first_call import (
     is_from_local_limit,
     wait_for_limits,
@@ -87,19 +85,6 @@ class Session:
         """The state of the connection and session."""
         return self.cluster.state
 
-    @property
-    def own_clients(self) -> list[Client]:
-        """The clients that no other cluster object shares, and that therefore end with this
-        session.
-        """
-        return [self.cluster.client]
-
-    def join(self, siblings: weakref.WeakSet[Any]) -> None:
-        """Set the group of clients that belong to the same blocking cluster. This session's client
-        adds itself to the group when it starts.
-        """
-        self.cluster.client.siblings = siblings
-
     def note_proxy(self, proxy: object) -> None:
         """Handle a new async proxy. Only a shared session (`workers/sharing.py`) needs this
         hook.
@@ -119,13 +104,6 @@ class Session:
         if self.loan_policy is not None:
             self.loan_policy.back_off()
 
-    def stop_acquiring(self) -> None:
-        """Refuse new acquisitions before a close.
-
-        Only a shared session (`workers/sharing.py`) needs this hook. Otherwise the close pauses the
-        whole client.
-        """
-
     def monopolize(self) -> None:
         """Stop sharing the session with other copies of the cluster, before a hand-over.
 
@@ -143,7 +121,6 @@ class Session:
             if self.is_closed:
                 raise ClosedError(f"{self.cluster!r} was closed before its first use: open another")
             _OPEN.add(self)
-            self.cluster.client.siblings.add(self.cluster.client)
             # Use an empty context. The cluster's tasks would otherwise keep the first caller's
             # context variables alive.
             loop, context = asyncio.get_running_loop(), contextvars.Context()
@@ -196,23 +173,6 @@ _OPEN: set[Session] = set()
 def open_sessions() -> list[Session]:
     """Return this process's starting and running sessions. Call this in the event loop."""
     return [session for session in _OPEN if session.process is thread.this_process()]
-
-
-async def _close_together(sessions: list[Session]) -> None:
-    """Stop the code that holds grants in any of a cluster's sessions, and then close them all."""
-    clients = [client for session in sessions for client in session.own_clients]
-    closing = Closing(
-        lambda: [one for session in sessions for one in session.requests()],
-        clients,
-        sessions[0].closers,
-    )
-    closing.exclude_caller()
-    for session in sessions:
-        session.stop_acquiring()
-    async with closing.holders_ended(), AsyncExitStack() as stack:
-        for session in sessions:
-            session.is_closed = True
-            stack.push_async_callback(session.close)
 
 
 async def close_all() -> None:
@@ -268,18 +228,8 @@ class ClusterBase:
     A forked child opens its own session, and never touches its parent's.
     """
 
-    def __init__(
-        self,
-        cluster: AsyncCluster,
-        _session_type: type[Session] = Session,
-        _siblings: weakref.WeakSet[Any] | None = None,
-    ) -> None:
+    def __init__(self, cluster: AsyncCluster, _session_type: type[Session] = Session) -> None:
         _refuse_in_simulation()
-        self._siblings = weakref.WeakSet[Any]() if _siblings is None else _siblings
-        self._mutex_client: ClusterBase | None = None
-        """The client for mutexes on `shared://`, whose session lasts as long as the process. None
-        until it is needed.
-        """
         self._session_type = _session_type
         self._adopt(cluster)
         _CLUSTERS.add(self)
@@ -288,22 +238,6 @@ class ClusterBase:
         self._session = session = self._session_type(cluster)
         self._finalizer = weakref.finalize(self, _on_collected, session)
         self._finalizer.atexit = False
-        session.join(self._siblings)
-
-    def _client_for_mutexes(self) -> ClusterBase:
-        session = self.session()
-        with thread.this_process().lock:
-            if self._mutex_client is None and not session.is_closed:
-                second = session.cluster._with_process_lifetime()  # noqa: SLF001
-                # With the same session type, unpickled copies of a cluster also share their session
-                # for mutexes.
-                if second is not None:
-                    self._mutex_client = ClusterBase(second, self._session_type, self._siblings)
-            return self._mutex_client or self
-
-    def _sessions(self) -> list[Session]:
-        """Return the main session, followed by the session for mutexes if there is one."""
-        return [one.session() for one in (self, self._mutex_client) if one is not None]
 
     def session(self) -> Session:
         """Return the current session, after replacing one that belongs to a parent process or has
@@ -416,18 +350,13 @@ class ClusterBase:
             with suppress(ClosedError):  # the program has ended
                 thread.run(partial(finish_jobs, pools, closers), is_interruptible=False)
         with process.lock:
-            sessions = self._sessions()
-            is_in_use = any(session.is_started for session in sessions)
-            # With two sessions of which one is in use, neither is marked closed yet: a grant holder
-            # may still have to start the other for its final write.
-            for session in sessions:
-                session.is_closed |= not is_in_use or len(sessions) == 1
-        close = partial(_close_together, sessions) if sessions[1:] else sessions[0].close
+            session = self.session()
+            session.is_closed = True
         if thread.is_in_loop():  # the garbage collector has called this
-            thread.run_later(close)
+            thread.run_later(session.close)
         elif process.thread is not None:
             with suppress(ClosedError):  # the program has ended
-                thread.run(close, is_interruptible=False)
+                thread.run(session.close, is_interruptible=False)
 
     def __enter__(self) -> Self:
         return self.start()

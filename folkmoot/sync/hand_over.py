@@ -20,21 +20,16 @@ class HandOver:
 
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster
-        # Create the client for mutexes now, or a later `mutex()` would open one that the hand-over
-        # misses.
-        cluster._client_for_mutexes()  # noqa: SLF001
-        self._sessions = cluster._sessions()  # noqa: SLF001
-        first, *others = (session.cluster.client for session in self._sessions)
-        self._async = hand_over.HandOver(first, within, timeout, others)
+        self._session = cluster.session()
+        self._async = hand_over.HandOver(self._session.cluster.client, within, timeout)
         self._has_left = False
 
     def __enter__(self) -> str:
         """Stop the code that holds grants, and return the string to pass to `take_over()`."""
 
         async def enter() -> str:
-            for session in self._sessions:
-                await session.start()
-                session.monopolize()
+            await self._session.start()
+            self._session.monopolize()
             return await self._async.__aenter__()
 
         async def abandon(_: object = None) -> None:
@@ -61,20 +56,3 @@ class HandOver:
         if not self._has_left:
             self._has_left = True
             await self._async.__aexit__(None, error, None)
-
-
-def take_over(
-    cluster: ClusterBase, offer: str, within: Duration, timeout: Duration | None
-) -> list[str]:
-    """Take over the grants in `offer`, a string from another client's `hand_over()`.
-
-    Mutexes that had their own session go to the client that `cluster.mutex()` uses.
-    """
-    has_mutexes = len(hand_over.parse_offer(offer)) > 1
-    successor = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
-
-    async def take() -> list[str]:
-        client, mutex_client = (one.session().cluster.client for one in (cluster, successor))
-        return await hand_over.take_over(client, offer, within, timeout, mutex_client)
-
-    return cluster.run(take)

@@ -378,6 +378,15 @@ class MachineHarness:
         hash(session)  # reject an unhashable value, as a server's lookup would
         return False
 
+    def folkmoot_watch_silence(self, session: int) -> bool:
+        """Return `False`: no session of the harness has the process lifetime.
+
+        Args:
+            session: The session ID.
+        """
+        hash(session)  # reject an unhashable value, as a server's lookup would
+        return False
+
     def is_overdue(self, session: int) -> bool:
         """Return whether the test has added the session to `overdue`."""
         return session in self.overdue

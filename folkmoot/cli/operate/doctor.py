@@ -54,14 +54,15 @@ def doctor(options: Options, /, **given: Any) -> int:
     certificates, the keyring and host names. Before startup, it also checks ports and the open file
     limit.
 
-    On shared://, it also checks the directory's location, file system, free space and fsync time.
+    On shared://, it also checks the directory's location, file system, free space and fsync time,
+    and reports stalled processes that hold a lock or a job.
 
     With --json, each finding has about, state, topic, text and advice.
     """
     from folkmoot.cli.operate.doctor_checkup import CLUSTER
 
     checkup, _ = _check_up(options, given)
-    checkup.findings[CLUSTER] += checkup.queue_findings
+    checkup.findings[CLUSTER] += checkup.named_findings
     rows = checkup.rows
     if options.json:
         options.out.show(rows)

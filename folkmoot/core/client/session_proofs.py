@@ -1,12 +1,13 @@
 """The file locks (*proofs*) that show local servers that a client's process is alive.
 
-A client with `session_lifetime="process"` holds one for each session.
+A client on `shared://` holds one for each session.
 """
 
 from __future__ import annotations
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.protocol.lifetime import proof_name
 from folkmoot.core.session.effects import ClientSession
 from folkmoot.system.process_proof import ProcessProof
 
@@ -14,13 +15,13 @@ from folkmoot.system.process_proof import ProcessProof
 class SessionProofs:
     """Holds the proofs by which servers on this host see that the client's process is alive.
 
-    A proof is a file lock. If the server finds a session's proof, the session lasts as long as the
-    process, instead of timing out. The servers keep the grants of an ended session until its proof
-    is released.
+    A proof is a file lock. If the server finds a session's proof, the session ends with the
+    process, and unless `times_out` is true, no sooner. The servers keep the grants of an ended
+    session until its proof is released or its timeout, if it has one, has passed.
     """
 
-    def __init__(self, root: str) -> None:
-        self._root = root
+    def __init__(self, root: str, *, times_out: bool) -> None:
+        self._root, self._times_out = root, times_out
         self._session: ClientSession | None = None
         self._current: ProcessProof | None = None
         self._ended: list[ProcessProof] = []
@@ -33,12 +34,13 @@ class SessionProofs:
             return
         self._end_current()
         self._session = session
+        name = proof_name(hash_secret(session.secret), times_out=self._times_out)
         try:
-            self._current = ProcessProof(self._root, hash_secret(session.secret))
+            self._current = ProcessProof(self._root, name)
         except OSError as error:
             loggers.client.warning(
-                'session_lifetime="process" is not available in %s (%s): the session uses '
-                "heartbeats, so a stalled process loses its locks",
+                "cannot show the server of %s that this process is running (%s): the session "
+                "depends on heartbeats alone, so a stalled process loses its locks",
                 self._root,
                 error,
             )

@@ -16,7 +16,7 @@ _KEYS = _WATCH | {
     *("delete", "pop", "delete_prefix", "clear"),
 }
 _MAP = _KEYS | {"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"}
-_GROUP = _KEYS | {"join", "leave", "send"}
+_GROUP = _KEYS | {"join", "leave", "send", "folkmoot_leave_if_silent"}
 
 COMMANDS = {
     "barrier": _WATCH | {"wait", "withdraw", "abort", "reset"},

@@ -1,8 +1,8 @@
 """Models of locks, semaphores, elections and schedules, which track each holder's token and share.
 
 A grant takes effect between the request and the response or event that delivers its token. It ends
-when it is released or revoked, or when its session ends. Grants that no client learned of are
-omitted, because their only effect is to keep other clients waiting.
+when it is released or revoked, when its session ends, or at any time if it has a TTL. Grants that
+no client learned of are omitted, because their only effect is to keep other clients waiting.
 
 A lease that repeats a request receives the same grant again. For a lease, even the first recorded
 response may therefore come long after the grant.
@@ -22,6 +22,8 @@ from folkmoot.history.models.part import Part, becomes, session_end
 
 EVERYTHING = 1 << 31
 """The capacity of a read-write lock, all of which a writer takes. Also stands for "no limit"."""
+_TTL_AT = {"lock": 2, "semaphore": 3, "read_write_lock": 3, "schedule": 3}
+"""The position of `ttl_ms` among the arguments of the command that requests a grant."""
 
 
 class Held(NamedTuple):
@@ -190,8 +192,11 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
             part.add(call, _keep, token, 0)
             if call.is_answered:
                 unreleased.pop(token, None)
+    extended = {call.args[0] for call in resource.effective("extend")}
+    position = _TTL_AT.get(resource.type_name)
     for token, claim in unreleased.items():
-        part.add(session_end(claim), _keep, token, 0)
+        has_ttl = token in extended or bool(position and claim.arg(position))
+        part.add(session_end(claim, has_ttl=has_ttl), _keep, token, 0)
 
 
 def _add_observations(part: Part, resource: Resource, claims: dict[int, Call]) -> None:

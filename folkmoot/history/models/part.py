@@ -57,14 +57,16 @@ def perhaps(call: Call) -> Call:
     return attrs.evolve(call, ended=NEVER, output=UNKNOWN)
 
 
-def session_end(call: Call) -> Call:
+def session_end(call: Call, *, has_ttl: bool = False) -> Call:
     """Return a synthetic call that ends the session of `call`, and that may never take effect.
 
     The session may end at any time after it sent both `call` and its last successful command. If
     `call` got a grant whose required confirmation is not recorded, that grant can be lost while the
-    session lives. The synthetic call may then take effect at any time after `call` began.
+    session lives. The synthetic call may then take effect at any time after `call` began. The same
+    holds for a grant with a TTL, which the cluster takes from a silent session.
     """
-    since = call.began if call.is_provisional else max(call.began, call.session.alive_at)
+    may_end_alone = call.is_provisional or has_ttl
+    since = call.began if may_end_alone else max(call.began, call.session.alive_at)
     return Call(
         call.client,
         "end of session",

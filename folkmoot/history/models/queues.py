@@ -12,7 +12,15 @@ from typing import Any, NamedTuple
 
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource, Session
-from folkmoot.history.models.part import Part, becomes, equals, field, fits, perhaps, session_end
+from folkmoot.history.models.part import (
+    Part,
+    becomes,
+    equals,
+    field,
+    fits,
+    perhaps,
+    session_end,
+)
 
 ABSENT, READY, DONE = "not put", "ready", "acknowledged"
 """The states of an item. While it is worked on, its state is the worker's token."""
@@ -70,7 +78,7 @@ def queue(resource: Resource) -> Iterator[Part]:
         was_put = is_old or any(fits(value, one) for one in values)
         item = items.setdefault(number, Part(f"item {number}", [READY], _describe))
         item.add(call, _move, READY, token, was_put, rank=token)
-        item.add(session_end(call), _move, token, READY)
+        item.add(session_end(call, has_ttl=bool(call.arg(2))), _move, token, READY)
     for call, token, number, _ in repetitions:
         items[number].add(call, _move, token, token, rank=token + 1)
     by_token = {one.token: one for one in deliveries}

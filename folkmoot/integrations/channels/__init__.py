@@ -84,13 +84,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         prefix = name_prefix("prefix", prefix)
         self._settings = Settings(prefix, expiry, group_expiry, capacity, capacities)
         found = find_url(url)
-        cluster = folkmoot.sync.open(
-            found,
-            tls=tls,
-            token=token,
-            require_url=True,
-            session_lifetime="process" if str(found).startswith("shared://") else None,
-        )
+        cluster = folkmoot.sync.open(found, tls=tls, token=token, require_url=True)
         self._bridge = Bridge(cluster, timeout)
         if found and self._bridge.cluster.is_embedded and found == find_url():
             # Reuse Django's cluster, because an embedded directory can be opened only once.

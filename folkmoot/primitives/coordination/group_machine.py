@@ -6,9 +6,11 @@ Pure: no I/O, no clock, no randomness. `group.py` is the client side.
     commands   the map's commands, and:
                join(name, value, request) -> [name, revision]      leave(name, request)
                send(member or "" for all, sender, message) -> the number of members addressed
+               folkmoot_leave_if_silent()
     events     the map's events, and:
                message [member, sender, message]    to the member's session
                broadcast [sender, message]          to the sessions of all members
+               folkmoot_silenced                    to a silent session, whose members were removed
 
 Invariant: a member has one owner, and no other session can join under its name while that owner is
 alive.
@@ -20,8 +22,9 @@ name, so a client can undo a `join` whose response it never received.
 from __future__ import annotations
 
 from folkmoot.core.errors import ConditionFailed
+from folkmoot.core.protocol.lifetime import SILENCE_LEVEL, SILENCED
 from folkmoot.core.state.contract.signature import Key, Value
-from folkmoot.core.state.machine import Context, command, frees
+from folkmoot.core.state.machine import Context, command, frees, needs_level
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import ANY, MINE, MapMachine
 
@@ -72,6 +75,23 @@ class GroupMachine(MapMachine):
             return int(owner is not None)
         context.publish(sorted(self._owned), "broadcast", [sender, message])
         return len(self._owners)
+
+    @command
+    @frees
+    @needs_level(SILENCE_LEVEL)
+    def folkmoot_leave_if_silent(self, context: Context) -> None:
+        """Have the calling session's members removed once it has been silent for its timeout.
+
+        Only a session with the process lifetime needs this. Its client must then join again.
+        """
+        context.accept()
+        context.folkmoot_watch_silence(context.session)
+
+    def folkmoot_session_silent(self, context: Context, session: int) -> None:
+        """Remove a silent session's members, and tell its client."""
+        if owned := self._owned.get(session):
+            self._remove_many(context, sorted(owned), "left")
+            context.publish(session, SILENCED, keep=True)
 
     def _is_left(self, context: Context, owner: int) -> bool:
         """Return whether a member's owner has ended, although the member is not yet removed."""

@@ -240,5 +240,7 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
         # The TTL transaction is refused if a lock was lost. The client has then been told of the
         # loss, so `check` below raises it.
         await extend.refused()
+        for claim in claims:
+            claim.start_ttl(ttl_ms)
     for claim in claims:
         claim.check()

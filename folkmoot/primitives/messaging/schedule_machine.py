@@ -11,7 +11,7 @@ worker sends `fire` with the occurrence's Unix time, and is granted the schedule
 fired only once the holder sends `begin`. This second step is needed because the grant may go to a
 client that has died or has stopped waiting.
 
-    commands   fire(request, due_ms, waits) -> token, or 0 if the request waits or is skipped
+    commands   fire(request, due_ms, waits, ttl_ms) -> token, or 0 if it waits or is skipped
                begin(token, due_ms)     forget()     and those of `HeldMachine`
     queries    describe()
     events     grants and ejections, as described in `base/grant_queue.py`
@@ -23,8 +23,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from folkmoot.core.errors import ConditionFailed
-from folkmoot.core.state.contract.signature import Index, Request
-from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
+from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
+from folkmoot.core.state.contract.signature import Index, Milliseconds, Request
+from folkmoot.core.state.machine import (
+    Context,
+    QueryContext,
+    command,
+    frees,
+    needs_level,
+    operates,
+    query,
+)
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState
 
 
@@ -47,7 +56,15 @@ class ScheduleMachine(HeldMachine):
         """The token of the last job that has begun."""
 
     @command
-    def fire(self, context: Context, request: Request, due_ms: Index, waits: bool = False) -> int:
+    @needs_level(lambda *args: SILENCE_LEVEL if len(args) > 3 else 1)
+    def fire(
+        self,
+        context: Context,
+        request: Request,
+        due_ms: Index,
+        waits: bool = False,
+        ttl_ms: Milliseconds = 0,
+    ) -> int:
         """Request the grant for an occurrence. Return its token, or 0 if it is not granted now.
 
         If a job is running, the request is queued if `waits` is true, and otherwise the occurrence
@@ -63,7 +80,7 @@ class ScheduleMachine(HeldMachine):
             # The holder may never begin its job, or may be dead. A skipped occurrence cannot be run
             # later, so have the client ask again instead.
             raise ConditionFailed("it is not known whether a job runs: fire again", self._fired_ms)
-        token = self.claim(context, request, None if waits else 0)
+        token = self.claim(context, request, None if waits else 0, ttl_ms=ttl_ms)
         if not token and not waits:
             context.accept()
             self._fired_ms = due_ms

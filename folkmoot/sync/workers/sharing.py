@@ -18,13 +18,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from typing import Any, TypeVar
-from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
-
-import attrs
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from folkmoot.api.closing import Closing
 from folkmoot.api.cluster import Cluster as AsyncCluster
-from folkmoot.core.client.client import Client
 from folkmoot.core.client.driver import CLOSE_TIMEOUT_S
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
@@ -49,10 +46,6 @@ collected, so that a process pool's next job can reuse it.
 _MEMBER: ContextVar[Member | None] = ContextVar("folkmoot_member", default=None)
 """The unpickled copy of a cluster on whose behalf the current task runs, if any."""
 _SHARES: WeakValueDictionary[object, _Share] = WeakValueDictionary()
-_SIBLINGS: WeakValueDictionary[object, WeakSet[Any]] = WeakValueDictionary()
-"""Groups the shared clients whose addresses and settings differ only in the session lifetime, such
-as a cluster's main client and its client for mutexes.
-"""
 
 
 class _Share:
@@ -66,9 +59,6 @@ class _Share:
         self.is_retired = False
         self._linger: asyncio.TimerHandle | None = None
         cluster.client.requests.on_add = self._record
-        addresses, _, machines = cluster._description()  # noqa: SLF001
-        config = attrs.evolve(cluster.client.config, session_lifetime="heartbeat")
-        self.session.join(_SIBLINGS.setdefault((addresses, config, machines), WeakSet()))
 
     @property
     def accepts_members(self) -> bool:
@@ -159,14 +149,6 @@ class Member(Session):
         """
         return bool(self._calls or self._has_session_state or self.requests())
 
-    @property
-    def own_clients(self) -> list[Client]:
-        """An empty list, because other copies of the cluster may keep using the shared client."""
-        return []
-
-    def join(self, siblings: WeakSet[Any]) -> None:
-        """Do nothing, because `_Share` has already set the shared client's `siblings` group."""
-
     def shares_with(self, other: Session) -> bool:
         """Return whether `other` is a copy of the cluster that uses the same session."""
         return other in self._share.members
@@ -205,7 +187,7 @@ class Member(Session):
         """
         self._has_session_state = True
 
-    def stop_acquiring(self) -> None:
+    def _stop_acquiring(self) -> None:
         """Interrupt this copy's waits for grants, and refuse new ones except in a holder's cleanup.
 
         Otherwise loops such as `queue.run()` would keep acquiring during the close.
@@ -232,8 +214,7 @@ class Member(Session):
                 call.interrupt(_closed_error())
 
     def _is_cleaning_up(self, caller: object) -> bool:
-        clients = self.cluster.client.siblings
-        claims = claims_among(one for client in clients for one in client.requests.all())
+        claims = claims_among(self.cluster.client.requests.all())
         return any(guard.may_be_cleaning_up for guard in guards_of(caller, claims))
 
     def monopolize(self) -> None:
@@ -312,7 +293,7 @@ class Member(Session):
         # Pass no clients to pause, because the cluster's other copies must still be able to
         # acquire.
         closing = Closing(self.requests, (), self.closers)
-        self.stop_acquiring()
+        self._stop_acquiring()
         closing.exclude_caller()
         await closing.end_holders()
         self._has_ended = True

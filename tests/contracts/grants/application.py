@@ -341,7 +341,10 @@ async def program(h, has_rival):
 
 def run_cell(cell, url, name, journal, overtaken_by, has_rival):
     cell = Cell(*cell)
-    config = folkmoot.ClientConfig(session_timeout_s=timeout_of(cell))
+    # On shared://, a stall ends a session only with heartbeats. The mutex tests the default there.
+    expires = cell.ending == "expiry" and "mutex" not in cell.form
+    lifetime = "heartbeat" if expires else "process"
+    config = folkmoot.ClientConfig(session_timeout_s=timeout_of(cell), session_lifetime=lifetime)
 
     async def run(runtime, api):
         h = Holder(cell, name, Journal(journal), overtaken_by, runtime)

@@ -88,7 +88,7 @@ BY_FORM = [
 ]
 
 BY_URL = [
-    # On shared://, a mutex is held through any stall.
+    # On shared://, a grant is held through any stall. The other forms ask for heartbeats.
     ({"url": "shared", "form": _MUTEX, "ending": "expiry"}, RELEASED._asdict()),
     # An embedded cluster ends with its only client, so there is no next waiter.
     ({"url": _EMBEDDED, "ending": f"{_STOP} exit collection"}, {"next": None}),

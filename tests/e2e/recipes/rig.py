@@ -42,6 +42,8 @@ class Rig(ExitStack):
         plan = json.dumps([str(self.directory), self.heading, self.url, changes, role, arguments])
         command = sys.executable, "-m", roles.__name__, plan
         environment = {**os.environ, SESSION_VARIABLE: str(session_s)}
+        if self.fault == "SIGSTOP":  # on shared://, a stopped process would keep its session
+            environment["FOLKMOOT_CLIENT_SESSION_LIFETIME"] = "heartbeat"
         started = [subprocess.Popen(command, cwd=ROOT, env=environment) for _ in range(count)]
         for process in started:
             self.enter_context(process)

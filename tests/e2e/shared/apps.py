@@ -26,6 +26,18 @@ def wsgi():
     return app
 
 
+def hold():
+    """Acquire a lock and keep it, and publish this worker's process ID."""
+    cluster.lock("held").acquire()
+    cluster.value("holder").set(os.getpid())
+
+
+def holding_wsgi(environ, start_response):
+    hold()
+    start_response("200 OK", [])
+    return []
+
+
 async def asgi(scope, receive, send):
     async with folkmoot.open() as client, client.lock("l").hold(timeout=40):
         data = client.map("m")

@@ -1,4 +1,6 @@
-"""A Celery worker that sends itself twelve increments through an in-memory broker."""
+"""A Celery worker that sends itself twelve increments, or one `hold`, through a memory broker."""
+
+import os
 
 from celery import Celery, signals
 
@@ -13,7 +15,15 @@ def increment():
     apps.increment()
 
 
+@app.task
+def hold():
+    apps.hold()
+
+
 @signals.worker_ready.connect
 def send_tasks(**_):
+    if "HOLD" in os.environ:
+        hold.delay()
+        return
     for _ in range(12):
         increment.delay()

@@ -28,7 +28,7 @@ def test_copies_share_the_session_of_their_mutexes(shared):
         assert not second.mutex("a").acquire(blocking=False)
         second.lock("plain").acquire()
         assert sessions == {holder(cluster, "a")} == {holder(cluster, "b")}
-        assert holder(cluster, "plain") not in sessions
+        assert holder(cluster, "plain") in sessions
         first.close()
         assert (holder(cluster, "a"), {holder(cluster, "b")}) == (None, sessions)
         with pytest.raises(folkmoot.LockLost):
@@ -41,7 +41,7 @@ def test_copies_share_the_session_of_their_mutexes(shared):
 
 
 def test_a_copy_keeps_its_session_lifetime(shared):
-    originals = shared.open(), shared.open(session_lifetime="process")
+    originals = shared.open(session_lifetime="heartbeat"), shared.open()
     with copy.deepcopy(originals[0]) as plain, copy.deepcopy(originals[1]) as lasting:
         plain.wait_ready(20)
         lasting.wait_ready(20)

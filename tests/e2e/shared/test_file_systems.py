@@ -17,6 +17,8 @@ TESTS = (
     "tests/e2e/shared/test_process_proof.py",
     "tests/e2e/shared/test_process_lifetime.py::"
     "test_a_stalled_holder_keeps_its_lock_until_it_is_killed",
+    "tests/e2e/shared/test_workers.py::"
+    "test_a_worker_keeps_its_lock_while_stopped_and_loses_it_when_killed",
 )
 
 

@@ -21,7 +21,6 @@ with mutex:
     if not (child := os.fork()):
         os._exit(mutex.acquire(blocking=False))
     assert os.waitpid(child, 0)[1] == 0, "the child has inherited the lock"
-    cluster.lock("other").acquire()
     print("holding", flush=True)
     sys.stdin.read()
 """
@@ -46,18 +45,17 @@ def test_eight_spawned_processes_count_under_a_pickled_mutex(shared, tmp_path):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
-def test_a_mutex_lasts_as_long_as_the_process_and_a_lock_does_not(shared):
+def test_a_mutex_lasts_as_long_as_the_process(shared):
     holder = shared.start("-c", HOLDER)
     assert holder.stdout.readline() == "holding\n"
     holder.send_signal(signal.SIGSTOP)
     with shared.open() as cluster:
-        cluster.lock("other").acquire(timeout=20)
-        assert not can_lock(cluster, 1)
+        assert not can_lock(cluster, 1.5)
         holder.kill()
         assert can_lock(cluster)
 
 
-def test_closing_the_cluster_closes_the_session_of_its_mutexes(shared):
+def test_closing_the_cluster_ends_its_mutexes(shared):
     with shared.open() as cluster:
         mutex = cluster.mutex("held")
         mutex.acquire()

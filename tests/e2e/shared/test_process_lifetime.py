@@ -1,7 +1,8 @@
-"""`session_lifetime="process"` with real processes."""
+"""The process lifetime, which is the default on shared://, with real processes."""
 
 import math
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -20,6 +21,7 @@ from tests.releases.old_data import Tally
 from tests.support.polling import wait_until
 from tests.support.processes import is_running, paused
 from tests.support.shared import can_lock
+from tests.support.sync.interruptions import started
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 
@@ -27,7 +29,7 @@ TIMEOUT_S = 0.5
 HOLDER = f"""
 import ctypes, folkmoot.sync, os, sys
 config = folkmoot.ClientConfig(session_timeout_s={TIMEOUT_S})
-cluster = folkmoot.sync.open(config=config, session_lifetime="process")
+cluster = folkmoot.sync.open(config=config)
 with cluster.lock("held") as held:
     print(cluster.session_lifetime, flush=True)
     for line in sys.stdin:
@@ -78,13 +80,93 @@ def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
         assert "its process exited" in str(cluster.explain("held"))
 
 
+def test_a_silent_holder_is_reported(shared):
+    start_holder(shared).send_signal(signal.SIGSTOP)
+    with shared.open() as cluster:
+        time.sleep(2 * TIMEOUT_S)
+        cluster.counter("advances log time").add(1)
+        with pytest.raises(folkmoot.LockTimeout, match=r"silent for \d+ s"):
+            cluster.lock("held").acquire(timeout=1)
+        assert re.search(r"silent for \d+ s, and holds 'held'", shared.cli("doctor")[1])
+
+
+@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_session_with_heartbeats_ends_with_its_process_or_a_stall(shared, ending):
+    timeout_s = 60 if ending == signal.SIGKILL else TIMEOUT_S
+    program = HOLDER.replace(f"={TIMEOUT_S})", f"={timeout_s}, session_lifetime='heartbeat')")
+    holder = shared.start("-c", program)
+    assert holder.stdout.readline() == "heartbeat\n"
+    with shared.open() as cluster:
+        holder.send_signal(ending)
+        assert can_lock(cluster)
+        assert ("its process exited" in str(cluster.explain("held"))) is (ending == signal.SIGKILL)
+
+
+def test_a_killed_command_keeps_its_lock_for_the_session_timeout(shared):
+    times = "--session-timeout", 30, "--grace", 1
+    script = "echo started; exec sleep 30"
+    command = shared.start("-m", "folkmoot", "lock", "held", *times, "--", "sh", "-c", script)
+    assert command.stdout.readline() == "started\n"
+    with shared.open() as cluster:
+        command.kill()
+        assert not can_lock(cluster, 1)
+
+
+def test_a_job_does_not_go_to_a_dead_worker(shared):
+    program = "import folkmoot.sync; folkmoot.sync.open().queue('q', attempts=1).worker(id).wait()"
+    with shared.open() as cluster:
+        queue, worker = cluster.queue("q", attempts=1), shared.start("-c", program)
+        wait_until(lambda: queue.status().waiting)
+        worker.terminate()
+        worker.wait()
+        queue.put("charge the card")
+        assert queue.get(timeout=3) == "charge the card"
+
+
+def test_a_holder_that_resumes_after_its_ttl_knows_at_once(shared):
+    holder = start_holder(shared)
+    assert still_holds(holder, "[cluster.lock('timed').acquire().release() for _ in range(9)]")
+    assert still_holds(holder, "timed = cluster.lock('timed').acquire(ttl=1)")
+    with shared.open() as cluster:
+        send(holder, "ctypes.PyDLL(None).sleep(3); assert not timed.held")
+        cluster.lock("timed").acquire(timeout=2.5)
+        assert holder.stdout.readline() == "True\n"
+
+
+def test_calls_fail_while_no_server_can_start_and_grants_stay(shared):
+    config = folkmoot.ClientConfig(session_timeout_s=TIMEOUT_S)
+    rival = start_holder(shared)
+    with folkmoot.sync.open(shared.url, config=config) as cluster:
+        kept, released = (cluster.lock(name).acquire() for name in ("kept", "released"))
+        waiting = started(cluster.lock("held").acquire)
+        wait_until(lambda: cluster.lock("held").describe().waiting)
+        manifest = shared.path / "MANIFEST"
+        intact = manifest.read_bytes()
+        manifest.write_bytes(b"damaged")
+        kill_server(shared)
+        calls = cluster.counter("c").get, lambda: cluster.counter("c").add(1)
+        for call in lambda: waiting.result(30), *calls:
+            with pytest.raises(folkmoot.Unavailable, match="MANIFEST"):
+                call()
+        released.release()
+        kept.check()
+
+        manifest.write_bytes(intact)
+        cluster.wait_ready(30)
+        assert cluster.counter("c").get() == 0
+        assert cluster.lock("held").describe().waiting == 0
+        assert cluster.lock("released").describe().holder is None
+        assert cluster.lock("kept").describe().holder.token == kept.token
+        assert still_holds(rival)
+
+
 def test_deleting_the_lock_files_frees_nothing(shared):
     holder = start_holder(shared)
     holder.send_signal(signal.SIGSTOP)
     server = shared.server_pid
     shutil.rmtree(shared.layout.path)
     wait_until(lambda: not is_running(server))  # until then, opening raises DirectoryLocked
-    with shared.open(session_lifetime="process") as cluster:
+    with shared.open() as cluster:
         assert not can_lock(cluster, 3 * TIMEOUT_S)
         holder.kill()
         assert can_lock(cluster)
@@ -144,7 +226,7 @@ def test_a_holder_may_run_in_another_pid_namespace(shared):
 
 
 def test_a_release_does_not_wait_forever_for_a_paused_server(shared):
-    config = folkmoot.ClientConfig(session_timeout_s=TIMEOUT_S, session_lifetime="process")
+    config = folkmoot.ClientConfig(session_timeout_s=TIMEOUT_S)
     with folkmoot.sync.open(shared.url, config=config) as cluster:
         grant, server = cluster.lock("held").acquire(), shared.server_pid
         releasing = threading.Thread(target=grant.release)
@@ -159,7 +241,7 @@ def test_a_release_does_not_wait_forever_for_a_paused_server(shared):
 
 async def test_a_hand_over_outlives_the_client(shared):
     async with folkmoot.open(shared.url) as heir:
-        async with folkmoot.open(shared.url, session_lifetime="process") as old:
+        async with folkmoot.open(shared.url) as old:
             await old.lock("held").acquire()
             assert (old.session_lifetime, old.session_remaining()) == ("process", math.inf)
             async with old.hand_over() as offer:
@@ -168,13 +250,12 @@ async def test_a_hand_over_outlives_the_client(shared):
         with pytest.raises(folkmoot.LockTimeout):
             await heir.lock("held").acquire(timeout=0.2)
         assert await heir.take_over(offer) == ["held"]
-        assert heir.session_lifetime == "heartbeat"
 
 
 def test_the_first_session_of_an_older_directory_gets_the_lifetime(shared):
     extract("b5d269ed", shared.path.parent)
     (shared.path.parent / "embedded").rename(shared.path)
-    with shared.open(machines=[Tally], session_lifetime="process") as cluster:
+    with shared.open(machines=[Tally]) as cluster:
         cluster.wait_ready(30)
         assert cluster.session_lifetime == "process"
 
@@ -187,13 +268,13 @@ def test_without_a_proof_the_session_uses_heartbeats(shared, caplog):
             cluster.wait_ready(30)
             assert cluster.session_lifetime == "heartbeat"
             assert cluster.session_remaining() < 5
-    wait_until(lambda: "the session uses heartbeats" in caplog.text)
+    wait_until(lambda: "depends on heartbeats alone" in caplog.text)
 
 
 def test_the_lifetime_is_a_setting_and_an_option(monkeypatch):
-    monkeypatch.setenv("FOLKMOOT_CLIENT_SESSION_LIFETIME", "process")
-    assert folkmoot.open("memory://").client.config.session_lifetime == "process"
-    overridden = folkmoot.open("memory://", session_lifetime="heartbeat")
-    assert overridden.client.config.session_lifetime == "heartbeat"
+    monkeypatch.setenv("FOLKMOOT_CLIENT_SESSION_LIFETIME", "heartbeat")
+    assert folkmoot.open("memory://").client.config.session_lifetime == "heartbeat"
+    overridden = folkmoot.open("memory://", session_lifetime="process")
+    assert overridden.client.config.session_lifetime == "process"
     with pytest.raises(folkmoot.ConfigError, match="'forever': expected 'heartbeat' or 'process'"):
         folkmoot.sync.open("memory://", session_lifetime="forever")

@@ -7,11 +7,11 @@ import json
 import os
 import signal
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+import folkmoot.sync
 from folkmoot.cli.app import run
 from folkmoot.cli.common.server_questions import Conversation
 from folkmoot.shared.termination import GRACE_S, Termination
@@ -156,14 +156,13 @@ def test_doctor_warns_of_a_shared_directory_that_will_not_last(shared, monkeypat
 
 
 @pytest.mark.slow
-def test_a_call_says_why_it_waits_for_a_server_that_cannot_start(shared, monkeypatch, caplog):
-    def warnings():
-        return [one for one in caplog.messages if "a call is waiting" in one]
-
-    with shared.open(session_lifetime="process") as cluster, cluster.lock("held") as held:
-        with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
+def test_a_call_says_why_no_server_can_start(shared, monkeypatch):
+    config = folkmoot.ClientConfig(session_timeout_s=1)
+    with folkmoot.sync.open(shared.url, config=config) as cluster, cluster.lock("held") as held:
+        with monkeypatch.context() as patch:
             patch.setenv("PYTHONHASHSEED", "invalid")
             os.kill(shared.server_pid, signal.SIGKILL)
-            call = pool.submit(cluster.counter("n").add)
-            assert "PYTHONHASHSEED" in wait_until(warnings)[0]
-        assert (call.result(), held.held, len(warnings())) == (1, True, 1)
+            with pytest.raises(folkmoot.Unavailable, match="PYTHONHASHSEED"):
+                cluster.counter("n").get()
+        cluster.wait_ready(30)
+        assert (cluster.counter("n").add(), held.held) == (1, True)

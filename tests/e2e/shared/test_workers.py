@@ -1,5 +1,6 @@
 """Real process managers on one shared directory."""
 
+import os
 import re
 import signal
 import socket
@@ -13,7 +14,9 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from tests import ROOT
+from tests.support.examples import UWSGI
 from tests.support.polling import wait_until
+from tests.support.shared import can_lock
 
 pytestmark = pytest.mark.slow
 
@@ -72,6 +75,33 @@ def test_celery_prefork(shared):
     with shared.open() as cluster:
         wait_until(lambda: cluster.map("m").get("n") == 12)
     assert final_count(shared, master) == 12
+
+
+HOLDING_APP = "tests.e2e.shared.apps:holding_wsgi"
+MANAGERS = {
+    "gunicorn": f"-m gunicorn -w 2 --preload -b 127.0.0.1:PORT {HOLDING_APP}",
+    "uwsgi": f"--master -p 2 --enable-threads --http-socket 127.0.0.1:PORT -w {HOLDING_APP}",
+    "celery": "-m celery -A tests.e2e.shared.celery_app worker -P prefork -c 2",
+}
+
+
+@pytest.mark.parametrize("manager", MANAGERS)
+def test_a_worker_keeps_its_lock_while_stopped_and_loses_it_when_killed(shared, manager):
+    [port] = free_ports(1)
+    command = MANAGERS[manager].replace("PORT", str(port)).split()
+    if manager == "uwsgi":
+        if not Path(UWSGI).exists():
+            pytest.skip("needs uWSGI")
+        command = "-c", f"import os; os.execv({UWSGI!r}, {[UWSGI, *command]})"
+    shared.start(*command, HOLD="1", FOLKMOOT_CLIENT_SESSION_TIMEOUT_S="0.5")
+    if manager != "celery":
+        send_requests(port, 1)
+    with shared.open() as cluster:
+        worker = wait_until(cluster.value("holder").get)
+        os.kill(worker, signal.SIGSTOP)
+        assert not can_lock(cluster, 1.5)
+        os.kill(worker, signal.SIGKILL)
+        assert can_lock(cluster)
 
 
 @pytest.mark.parametrize(("method", "count"), [("fork", 32), ("spawn", 3)])

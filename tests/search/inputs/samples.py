@@ -90,6 +90,7 @@ def server_frames() -> list[tuple[int, bytes]]:
         encode(FrameType.ADMIN_RESULT, 1, None, {}),
         encode(FrameType.REFUSED_COMMANDS, 3, "storage_full", "no room"),
         encode(FrameType.MEMBERS, ["b:1", "c:1"]),
+        encode(FrameType.LEVEL, 9),
         encode(FrameType.LEADER, 2, "b:1"),
         encode(FrameType.SESSION_ENDED, 7, "expired", 15),
         encode(FrameType.REFUSED, "overloaded", "later"),

@@ -102,6 +102,7 @@ def features_in(mux: Multiplexer) -> Iterator[str]:
         "with an offer": any(session.heir for session in sessions),
         "with a process session": sessions.witnessed,
         "with a provisional claim": any(session.awaited for session in sessions),
+        "with a watch for silence": any(session.perishable for session in sessions),
         "with a quota": sessions.policy.quotas,
         "with a placeholder": any(one.is_placeholder for one in mux.directory.resources.values()),
     }

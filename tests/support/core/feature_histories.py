@@ -10,6 +10,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, hash_secret
 from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT, WILL_CONFIRM_REQUESTS
 from folkmoot.core.protocol.lease_scope import LEASE_LEVEL, LEASE_TTL_MIN_MS, LeaseScope
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
+from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
 from folkmoot.core.state.leases.table import BOOT_TICK, Lease
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.sessions.table import Session, encode_open, encode_process_exit
@@ -73,12 +74,14 @@ class FeatureHistory(History):
     def open_session(self) -> Group:
         """Draw a new session, which may last as long as its client's process."""
         random = self.random
+        witness = random.choice([0, 1])
         return encode_open(
             random.randbytes(4),
             random.choice([30, 200]),
             "client",
             identity=METERED if random.random() < 0.2 else USUAL,
-            witness=random.choice([0, 1]),
+            witness=witness,
+            times_out=bool(witness) and self.level >= SILENCE_LEVEL and random.random() < 0.2,
         )
 
     # -- commands

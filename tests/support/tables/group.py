@@ -15,6 +15,7 @@ def more(random: Random, number: int) -> list[Operation]:
     return [
         *[("join", [name, b"x", random.randrange(3)])] * 3,
         ("leave", [name, random.randrange(3)]),
+        ("folkmoot_leave_if_silent", []),
         ("send", [random.choice(["", "a"]), "s", b"m"]),
     ]
 
@@ -45,4 +46,10 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.members() == {}
 
 
-TABLE = table_of_kin(use, more, frees={"leave"}, idle=[("leave", ["x"])], acts={"join", "send"})
+TABLE = table_of_kin(
+    use,
+    more,
+    frees={"leave", "folkmoot_leave_if_silent"},
+    idle=[("leave", ["x"])],
+    acts={"join", "send"},
+)

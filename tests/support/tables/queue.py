@@ -21,6 +21,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("take", [request])] * 4,
         ("take", [request, False]),
+        ("take", [request, True, random.choice([1, 20])]),
         *[("ack", [number])] * 2,
         *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),

@@ -27,4 +27,10 @@ async def use(cluster: Any, other: Any) -> None:
     assert await its.services() == []
 
 
-TABLE = table_of_kin(use, more, frees={"leave"}, idle=[("leave", ["x"])], acts={"join", "send"})
+TABLE = table_of_kin(
+    use,
+    more,
+    frees={"leave", "folkmoot_leave_if_silent"},
+    idle=[("leave", ["x"])],
+    acts={"join", "send"},
+)

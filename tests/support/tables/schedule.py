@@ -14,6 +14,7 @@ def operations(random: Random, number: int) -> list[Operation]:
     return [
         ("forget", []),
         *[("fire", [request, number + random.randrange(3), random.random() < 0.5])] * 3,
+        ("fire", [request, number, True, random.choice([1, 20])]),
         *[("begin", [number, number + random.randrange(3)])] * 2,
         *[("release", [number])] * 2,
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),

@@ -53,7 +53,7 @@ class Plan:
     store: str
     faults: tuple
     options: str = ""
-    lifetime: str = "heartbeat"
+    lifetime: str = "process"
     seed: int = 0
     bug: str = ""
 
@@ -149,7 +149,7 @@ class Run:
     def stop_worker(self):
         pool = self.rng.choice([one for one in self.services if one.name != "beat"])
         with paused(pid := self._holder(pool)):
-            if self.plan.lifetime == "heartbeat":
+            if self.plan.lifetime == "heartbeat" or self.plan.store != "shared":
                 others, began = self.web.workers() - {pid}, time.monotonic()
                 self._await_leader(others)
                 self._await("a sale elsewhere", lambda: self.journal.events("sold", began))

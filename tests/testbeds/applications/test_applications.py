@@ -11,7 +11,7 @@ from tests.testbeds.applications.oracle import Violation
 SHORT = [
     Plan("flask", "tcp", ("stop_worker", "reload", "restore"), "--preload"),
     Plan("fastapi", "shared", ("restart_server",)),
-    Plan("django", "shared", ("kill_worker",), "--preload", "process"),
+    Plan("django", "shared", ("kill_worker",), "--preload"),
 ]
 
 

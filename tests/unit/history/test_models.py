@@ -22,7 +22,7 @@ STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\
 IGNORED = {
     *("subscribe", "unsubscribe", "withdraw", "group.send", "registry.send", "queue.limit"),
     *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
-    *("queue.folkmoot_configure", "topic.folkmoot_configure"),
+    *("queue.folkmoot_configure", "topic.folkmoot_configure", "folkmoot_leave_if_silent"),
     *(f"{kind}.folkmoot_configure" for kind in MODELS if MODELS[kind] is MODELS["map"]),
 }
 """Commands that need no case: they change nothing that the model keeps."""

@@ -132,9 +132,9 @@ def test_an_answered_command_extends_the_local_deadline(cluster: folkmoot.sync.C
     )
 
     def add() -> float:
-        before = heartbeats.local_deadline
+        before = heartbeats.silent_at
         counter.add()
-        return heartbeats.local_deadline - before
+        return heartbeats.silent_at - before
 
     assert directly(cluster, add) > 0
 
@@ -329,11 +329,11 @@ def test_blocks_that_make_calls_need_no_event_loop(
     lock, values = getattr(cluster, guard)("guard"), cluster.map("block")
     with NEIGHBOURS[neighbour](cluster):
         assert count_posts() > 0
-        for pauses in (0, 0), (3, 20), (20, 3):  # backoffs need not end together
+        for pause in 0, 3, 20:
             for _ in range(20):  # these calls end all lending
                 values.keys()
-            for session, pause in zip(cluster._sessions(), pauses, strict=False):
-                session.loan_policy._pause = session.loan_policy._pause_left = pause
+            policy = cluster.session().loan_policy
+            policy._pause = policy._pause_left = pause
             assert any(count_posts() == 0 for _ in range(2 * lender.PAUSE_CALLS_MAX))
 
 

@@ -1,4 +1,4 @@
-"""A mutex belongs to its cluster, also on shared://, where it has a session of its own."""
+"""A mutex works together with the other grants of its cluster."""
 
 import itertools
 import pickle  # noqa: TID251 - what a process pool does
@@ -71,23 +71,6 @@ def test_a_cycle_between_two_clusters_is_detected(shared_url, name, kinds):
     assert isinstance(error, folkmoot.Deadlock)
     for words in ("who waits for", "which this task holds", "cluster.locks("):
         assert str(error).count(words) == 1
-
-
-def test_a_long_wait_without_a_cycle_succeeds_and_leaves_nothing(shared_url, name):
-    def links():
-        return cluster.resources(prefix="folkmoot-wait/")
-
-    def nest():
-        with cluster.mutex(f"{name}/outer"), cluster.lock(name):
-            pass
-
-    with folkmoot.sync.open(shared_url) as cluster:
-        wait_until(lambda: not links(), WITHIN_S)
-        with cluster.lock(name):
-            waiter = started(nest)
-            wait_until(links, WITHIN_S)
-        waiter.result(WITHIN_S)
-        wait_until(lambda: not links(), WITHIN_S)
 
 
 @pytest.mark.rotating
@@ -166,7 +149,7 @@ def test_the_cleanup_at_close_can_take_another_lock(cluster, name):
     assert checks == [False]
 
 
-def test_an_offer_includes_the_mutex_session_only_if_that_has_grants(shared_url, name):
+def test_a_mutex_is_handed_over(shared_url, name):
     def leave(cluster):
         with cluster.hand_over() as offer, cluster.mutex(f"{name}/file"):
             return offer
@@ -183,9 +166,22 @@ def test_an_offer_includes_the_mutex_session_only_if_that_has_grants(shared_url,
         with pytest.raises(folkmoot.LockLost, match="handed over"):
             first.mutex(name).release()
     with folkmoot.sync.open(shared_url) as idle:
-        assert "." not in leave(idle)
+        leave(idle)
         with pytest.raises(folkmoot.ClosedError):
             idle.mutex(name).acquire()
+
+
+def test_an_offer_of_two_sessions_is_taken_over(shared_url, name):
+    """Release 0.9.3 offers the session of its mutexes after a dot."""
+    offers = []
+    for part in "ab":
+        with folkmoot.sync.open(shared_url) as old:
+            old.lock(name + part).acquire()
+            with old.hand_over() as offer:
+                offers.append(offer)
+    with folkmoot.sync.open(shared_url) as heir:
+        assert heir.take_over(".".join(offers)) == [name + "a", name + "b"]
+        assert heir.mutex(name + "b").acquire(blocking=False)
 
 
 @pytest.mark.rotating

@@ -24,6 +24,7 @@ CALLS = {
     "is_overdue": (["c.is_overdue(s)"], ["c.is_overdue([s])"]),
     "fulfilled": (["c.fulfilled(s, 5)"], ["c.fulfilled([s], 5)", "c.fulfilled(s, None)"]),
     "folkmoot_was_released": (["c.folkmoot_was_released(s)"], ["c.folkmoot_was_released([])"]),
+    "folkmoot_watch_silence": (["c.folkmoot_watch_silence(s)"], ["c.folkmoot_watch_silence([])"]),
     "folkmoot_note_deletion": (
         ["c.folkmoot_note_deletion('x', 2)"],
         ["c.folkmoot_note_deletion()"],
@@ -199,7 +200,7 @@ def test_the_harness_agrees_with_a_server(member):
     for code in valid + invalid:
         server = {place: on_server(probe(code, place), place) for place in PLACES}
         assert server["accepted"] is (code in valid), code
-        if member in ("fulfilled", "folkmoot_was_released"):
+        if member in ("fulfilled", "folkmoot_was_released", "folkmoot_watch_silence"):
             server["stale"] = False  # a server does not notice these uses of a kept context
         assert {place: in_harness(probe(code, place), place) for place in PLACES} == server, code
         assert in_harness(probe(code, "rejected"), "rejected", False) is server["rejected"], code

@@ -159,7 +159,7 @@ def _row(session: Session, time: int) -> dict[str, object]:
         "origin": session.origin,
         "identity": session.identity,
         "timeout_ms": session.timeout_ms,
-        "lifetime": "process" if session.witness else "heartbeat",
+        "lifetime": "process" if session.outlasts_silence else "heartbeat",
         "silent_ms": max(time - session.last_seen, 0),
         "pending_events": session.events.count,
         "open_resources": len(session.opened),

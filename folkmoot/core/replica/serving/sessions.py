@@ -102,7 +102,8 @@ class ClientSessions:
             int(limits.session_timeout_max_s * 1000),
         )
         secret_hash = hash_secret(secret)
-        witness = self._processes.witness_for(secret_hash) if connection.identity == LOCAL else 0
+        is_local = connection.identity == LOCAL
+        witness = self._processes.witness_for(secret_hash) if is_local else (0, False)
         connection.opening = secret_hash
         self._opening[secret_hash] = connection
         timeout_ms = min(max(timeout_ms, low), high)
@@ -110,7 +111,7 @@ class ClientSessions:
         tokens = self._access_control.policy.tokens
         if any(hash_secret(word.encode()) in tokens for word in name.split() if ":" in word):
             name = without_secrets(name)
-        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved, witness)
+        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved, *witness)
         self._outstanding.add_open(secret_hash, group)
 
     def resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -169,7 +170,7 @@ class ClientSessions:
         connection.send(
             FrameType.SESSION,
             session_id,
-            NO_TIMEOUT_MS if session.witness else session.timeout_ms,
+            NO_TIMEOUT_MS if session.outlasts_silence else session.timeout_ms,
             self._member.multiplexer.index,
             session.sequence,
         )
@@ -282,7 +283,7 @@ class ClientSessions:
         connection.send(
             FrameType.SESSION,
             opened.session_id,
-            NO_TIMEOUT_MS if session is not None and session.witness else opened.timeout_ms,
+            NO_TIMEOUT_MS if session and session.outlasts_silence else opened.timeout_ms,
             self._member.multiplexer.index,
             sequence,
         )

@@ -85,6 +85,19 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def folkmoot_watch_silence(self, session: int) -> bool:
+        """Have `folkmoot_session_silent()` called if a session with the process lifetime is silent
+        for its timeout. Internal to built-in machines.
+
+        Args:
+            session: The session ID.
+
+        Returns:
+            Whether the machine must call that hook itself, because the session is silent and has
+            already ended.
+        """
+        ...
+
     def folkmoot_publish_all(
         self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
     ) -> None:

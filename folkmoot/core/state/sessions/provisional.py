@@ -187,7 +187,7 @@ class ProvisionalClaims:
         """Return the current command's session if it promised to confirm receiving the grant.
 
         A promise counts only from the feature level `CONFIRMATION_LEVEL`, and only if the grant's
-        owner is a lease or a session that lasts as long as its process. Otherwise return None.
+        owner is a lease or a session that ends with its process. Otherwise return None.
         """
         context = self._context
         if self.level < CONFIRMATION_LEVEL:

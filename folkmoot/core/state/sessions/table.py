@@ -13,8 +13,9 @@ A session's timeout runs from its last activity or from the latest Initialize en
 later, so an election never expires a session. A heap holds a lower bound on each session's expiry.
 It is corrected lazily, so renewing a session costs only one assignment.
 
-A session that lasts as long as its process has a `witness`, and ends with a PROCESS_EXIT entry
-(core/replica/process_watch.py). Its timeout cancels only its waits (`provisional.py`).
+A session with a `witness` ends with its process, by a PROCESS_EXIT entry
+(core/replica/process_watch.py). If it has the process lifetime, its timeout does not end it, but
+cancels its waits (`provisional.py`) and ends what must not outlast a stall (`silence.py`).
 
 Leases are sessions without a connection (`leases/table.py`). `get` and `holder` find them too, but
 `len` and iteration exclude them, and they expire by their own rule.
@@ -254,9 +255,9 @@ class SessionTable:
         """Return the log time at which the session will have been silent for its timeout.
 
         An election restarts the timeout. The result is `_NEVER_MS` for a session that lasts as long
-        as its process, unless it awaits a provisional claim, which the timeout would cancel.
+        as its process, unless it has something that the timeout would end.
         """
-        if session.witness and not session.awaited:
+        if session.outlasts_silence and not (session.awaited or session.perishable):
             return _NEVER_MS
         return max(session.last_seen, self.floor) + session.timeout_ms
 
@@ -269,7 +270,7 @@ class SessionTable:
             return 0
         if isinstance(session, Lease):
             return self.leases.expiry(session)
-        return _NEVER_MS if session.witness else session.last_seen + session.timeout_ms
+        return _NEVER_MS if session.outlasts_silence else session.last_seen + session.timeout_ms
 
     def next_expiry(self) -> int | None:
         """Return the earliest expiry of any session. Amortized O(log n) per renewal."""
@@ -311,32 +312,33 @@ def encode_open(
     identity: str = "",
     token_hash: bytes = b"",
     witness: int = 0,
+    times_out: bool = False,
 ) -> Group:
     """Encode the entry that opens a session. The secret itself never enters the log.
 
     Names are truncated, because one as long as a frame would make the entry too large to propose.
     """
     names = client_name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    optional = [identity, token_hash, witness]
+    optional = [identity, token_hash, witness, times_out]
     while optional and not optional[-1]:
         optional.pop()
     return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names, *optional]))
 
 
-def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes, int]:
+def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes, int, bool]:
     """Return the arguments of `encode_open`, with the client name and origin truncated."""
     fields = unpack(payload)
     if type(fields) is list and len(fields) >= 3:
-        fields += ["", "", b"", 0][len(fields) - 3 :]
-    kinds = [bytes, int, str, str, str, bytes, int]
+        fields += ["", "", b"", 0, False][len(fields) - 3 :]
+    kinds = [bytes, int, str, str, str, bytes, int, bool]
     if type(fields) is not list or [*map(type, fields)] != kinds or fields[1] < 1:
         raise RemoteProtocolError(
             "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin, "
-            "identity, token hash, witness]"
+            "identity, token hash, witness, times out]"
         )
-    secret_hash, timeout_ms, name, origin, identity, token_hash, witness = fields
+    secret_hash, timeout_ms, name, origin, identity, token_hash, witness, times_out = fields
     name, origin = name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    return secret_hash, timeout_ms, name, origin, identity, token_hash, witness
+    return secret_hash, timeout_ms, name, origin, identity, token_hash, witness, times_out
 
 
 def encode_keep_alive(items: list[list[int]]) -> Group:

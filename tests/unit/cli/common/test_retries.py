@@ -8,8 +8,10 @@ import pytest
 
 from folkmoot.cli.jobs import lock_and_elect, work
 from folkmoot.core import errors
+from folkmoot.primitives.messaging.job_loop import JobLoop
 
 NO_LEASE = {"lease_id": None, "renew": False}
+
 COMMANDS = {
     "lock": (lock_and_elect.lock, {"side": None, **NO_LEASE}),
     "elect": (lock_and_elect.elect, {"value": "", "once": True, **NO_LEASE}),
@@ -36,7 +38,7 @@ def test_errors_while_waiting(monkeypatch, name, failures, wait, retried_by):
     cluster.client.sleep, cluster.client.random.random = AsyncMock(), lambda: 0.5
     obtain = AsyncMock(side_effect=[*(one("failed") for one in failures), MagicMock(value=b"job")])
     cluster.lock().hold().__aenter__ = cluster.election().lead().__aenter__ = obtain
-    cluster.queue().obtain = obtain
+    monkeypatch.setattr(JobLoop, "obtain", obtain)
 
     def run_under(options, command, times, guarded, wait, **more):
         return anyio.run(guarded, cluster, run, Mock(told_to_end=False))

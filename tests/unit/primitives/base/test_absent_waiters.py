@@ -7,12 +7,11 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.replica.process_watch import ProcessWatch
-from folkmoot.core.replica.serving import sessions
 from folkmoot.core.state import machine
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.testing import simulate
 from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
+from tests.support.lifetime import connect, process_lifetime  # noqa: F401 - a fixture
 from tests.support.sampling import scaled
 
 # ruff: noqa: F811 - the fixture
@@ -21,19 +20,6 @@ pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 5
 LIFETIMES = ["process", "lease"]
-
-
-@pytest.fixture(autouse=True)
-def _process_lifetime(monkeypatch):
-    """Give that lifetime to the clients named "process". Simulated hosts have no lock files."""
-    encode = sessions.encode_open
-    monkeypatch.setattr(sessions, "encode_open", lambda *a: encode(*a[:6], int(a[2] == "process")))
-    monkeypatch.setattr(ProcessWatch, "turn", lambda *_: None)
-
-
-def connect(lifetime):
-    session_lifetime = "process" if lifetime == "process" else "heartbeat"
-    return folkmoot.open(name=lifetime, session_lifetime=session_lifetime)
 
 
 async def options_for(cluster, lifetime):
@@ -133,10 +119,10 @@ def test_a_stopped_waiter_is_skipped_and_waits_again(lifetime, kind, release_aft
         await held.put_back()
         await anyio.sleep(0.5)
         assert isinstance(outcome[0], folkmoot.Grant | Held)
-        simulation.pause("waiter", 7)  # it has received the grant, and so keeps it
+        simulation.pause("waiter", 7)  # it has the grant, and keeps it unless a ttl ends
         with anyio.move_on_after(TIMEOUT_S + 1) as waited:
             await (cluster.lock("free").acquire() if kind == "several" else rival(cluster))
-        assert waited.cancelled_caught
+        assert waited.cancelled_caught is (kind != "ttl")
         simulation.kill("waiter")
 
     run(program)
