@@ -21,6 +21,7 @@ from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.metadata.known_faults import write_known_faults
+from folkmoot.core.storage.opening import require_working_locks
 from folkmoot.offline.entries import entry_in
 from folkmoot.offline.member import StoppedMember
 from folkmoot.system.ownership import keep_owner
@@ -49,6 +50,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
         call = repr(call)
     fault = Fault.of(index, resource_id, call, "").marked()
     with stopped_member(options, directory, (), MemoryFiles()) as member:
+        require_working_locks(directory, is_exclusive=member.config.storage.exclusive_volume)
         _check(member, fault)
         known = {(one.index, one.resource_id): one for one in member.store.known_faults}
         if known.get((index, resource_id)) == fault:
