@@ -21,9 +21,11 @@ LINE_BYTES_MAX = 128 << 20
 Line = dict[str, Any]
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
 """The exceptions that malformed history data can raise, here and in the models."""
-_REQUEST_AT = dict.fromkeys(
-    ("acquire", "enqueue", "campaign", "fire", "take", "wait", "wait_for", "enter", "leave"), 0
-) | {"consume": 1, "resume": 1}
+_CLAIMS = "acquire", "campaign", "fire", "folkmoot_fire", "take", "folkmoot_take"
+_REQUEST_AT = {
+    **dict.fromkeys((*_CLAIMS, "enqueue", "wait", "wait_for", "enter", "leave"), 0),
+    **dict.fromkeys(("consume", "resume"), 1),
+}
 """For each command that may wait, the position of the request number among its arguments. The event
 that ends the wait carries the same number.
 """
@@ -79,9 +81,7 @@ class _Cluster:
         claims = [
             (resource, call)
             for resource in self.resources.values()
-            for call in resource.effective(
-                "acquire", "campaign", "fire", "take", "consume", "resume"
-            )
+            for call in resource.effective(*_CLAIMS, "consume", "resume")
         ]
         waiting_transactions = {
             call.index - call.step
@@ -352,7 +352,9 @@ def _waiting(calls: list[Call], index: int) -> Call | None:
     for call in reversed(calls):
         if call.is_answered and not call.error and call.index <= index:
             match call.name, call.event, call.output:
-                case ("campaign", None, (_, 0)) | ("take", None, (0, *_)) | (_, None, 0):
+                case ("take" | "folkmoot_take", None, (0, *_)):
+                    return call
+                case ("campaign", None, (_, 0)) | (_, None, 0):
                     return call
             break
     return None

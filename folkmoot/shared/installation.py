@@ -29,6 +29,7 @@ _MODULES = (
     "folkmoot.admin.data_views",
     "folkmoot.core.state.access.quotas",
     "folkmoot.core.state.resources.codecs",
+    "folkmoot.core.state.resources.level_rules",
     "folkmoot.core.state.resources.placeholders",
     "folkmoot.primitives.values.typed_values",
     "ctypes",

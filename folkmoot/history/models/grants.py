@@ -139,7 +139,7 @@ def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
     claims: dict[int, Call] = {}
     is_shared = resource.type_name in ("semaphore", "read_write_lock")
     is_size_fixed = not resource.effective("resize", "folkmoot_configure")
-    calls = resource.effective("acquire", "drain", "campaign", "fire")
+    calls = resource.effective("acquire", "drain", "campaign", "fire", "folkmoot_fire")
     for call in sorted(calls, key=attrgetter("granted_at")):
         if not (token := _token(call)):
             continue

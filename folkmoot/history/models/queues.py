@@ -49,7 +49,7 @@ def _deliveries(resource: Resource) -> tuple[list[Delivery], list[Delivery]]:
     """Return two lists: the deliveries, and the responses that repeated a delivery to a lease."""
     found: tuple[list[Delivery], list[Delivery]] = [], []
     seen = set()
-    for call in sorted(resource.effective("take"), key=attrgetter("granted_at")):
+    for call in sorted(resource.effective("take", "folkmoot_take"), key=attrgetter("granted_at")):
         if one := _delivery(call):
             key = call.session, one.token, one.item
             found[call.session.is_lease and key in seen].append(one)
@@ -156,7 +156,7 @@ def _order(resource: Resource) -> Part:
         for call in resource.effective("withdraw")
         if call.is_answered and not call.session.is_lease
     }
-    for call in resource.effective("take"):
+    for call in resource.effective("take", "folkmoot_take"):
         request, one = call.args[0], _delivery(call)
         # Nonzero if the take is part of a `wait_any`, which may already have finished.
         is_one_of_several = request >> NUMBER_BITS

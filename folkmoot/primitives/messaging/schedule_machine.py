@@ -11,7 +11,8 @@ worker sends `fire` with the occurrence's Unix time, and is granted the schedule
 fired only once the holder sends `begin`. This second step is needed because the grant may go to a
 client that has died or has stopped waiting.
 
-    commands   fire(request, due_ms, waits, ttl_ms) -> token, or 0 if it waits or is skipped
+    commands   fire(request, due_ms, waits) -> token, or 0 if the request waits or is skipped
+               folkmoot_fire(request, due_ms, waits, ttl_ms) -> token
                begin(token, due_ms)     forget()     and those of `HeldMachine`
     queries    describe()
     events     grants and ejections, as described in `base/grant_queue.py`
@@ -56,21 +57,26 @@ class ScheduleMachine(HeldMachine):
         """The token of the last job that has begun."""
 
     @command
-    @needs_level(lambda *args: SILENCE_LEVEL if len(args) > 3 else 1)
-    def fire(
-        self,
-        context: Context,
-        request: Request,
-        due_ms: Index,
-        waits: bool = False,
-        ttl_ms: Milliseconds = 0,
-    ) -> int:
+    def fire(self, context: Context, request: Request, due_ms: Index, waits: bool = False) -> int:
         """Request the grant for an occurrence. Return its token, or 0 if it is not granted now.
 
         If a job is running, the request is queued if `waits` is true, and otherwise the occurrence
         is skipped in all processes. Raises ConditionFailed if this or a later occurrence has fired,
         or if it would be skipped for a holder that has not begun or may be dead.
         """
+        return self._fire(context, request, due_ms, waits=waits, ttl_ms=0)
+
+    @command
+    @needs_level(SILENCE_LEVEL)
+    def folkmoot_fire(
+        self, context: Context, request: Request, due_ms: Index, waits: bool, ttl_ms: Milliseconds
+    ) -> int:
+        """Like `fire`, for a grant with a TTL."""
+        return self._fire(context, request, due_ms, waits=waits, ttl_ms=ttl_ms)
+
+    def _fire(
+        self, context: Context, request: int, due_ms: int, *, waits: bool, ttl_ms: int
+    ) -> int:
         self._check_new(due_ms)
         if not context.lives(context.session, request):
             # Another alternative of the same `wait_any` call has won (core/protocol/choice.py).

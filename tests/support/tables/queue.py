@@ -21,7 +21,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("take", [request])] * 4,
         ("take", [request, False]),
-        ("take", [request, True, random.choice([1, 20])]),
+        ("folkmoot_take", [request, True, random.choice([1, 20])]),
         *[("ack", [number])] * 2,
         *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),
@@ -85,7 +85,7 @@ async def wait(cluster: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"take", "ack", "nack", "withdraw", "discard", "discard_dead", "revoke"},
+    frees={"take", "folkmoot_take", "ack", "nack", "withdraw", "discard", "discard_dead", "revoke"},
     filling=[("put", [b"x"])],
     idle=[
         ("folkmoot_configure", [{}]),
@@ -93,6 +93,7 @@ TABLE = Table(
         ("discard_dead", [1]),
         ("revoke", [1, "fail"]),
         ("take", [0]),
+        ("folkmoot_take", [0, False, 9]),
     ],
     acts={"put", "limit"},
     configs=[{"attempts": 2, "size": 5}, {}],

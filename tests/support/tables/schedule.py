@@ -14,7 +14,7 @@ def operations(random: Random, number: int) -> list[Operation]:
     return [
         ("forget", []),
         *[("fire", [request, number + random.randrange(3), random.random() < 0.5])] * 3,
-        ("fire", [request, number, True, random.choice([1, 20])]),
+        ("folkmoot_fire", [request, number, True, random.choice([1, 20])]),
         *[("begin", [number, number + random.randrange(3)])] * 2,
         *[("release", [number])] * 2,
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
@@ -58,6 +58,7 @@ TABLE = Table(
     idle=[
         ("folkmoot_add_ttl", [1, 9]),
         ("fire", [1, 0]),
+        ("folkmoot_fire", [1, 0, False, 9]),
         ("begin", [1, 1]),
         ("forget", []),
         ("release", [1]),

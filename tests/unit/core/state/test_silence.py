@@ -87,17 +87,17 @@ def test_an_overdue_job_is_taken_back_and_uses_an_attempt(log, waits):
 
     worker = process(log)
     if waits:
-        worker.do(QUEUE, "take", 1, True, 3 * TIMEOUT_MS)
+        worker.do(QUEUE, "folkmoot_take", 1, True, 3 * TIMEOUT_MS)
         log.restart()
     worker.do(QUEUE, "put", b"job")
     if not waits:
-        worker.do(QUEUE, "take", 1, True, 3 * TIMEOUT_MS)
+        worker.do(QUEUE, "folkmoot_take", 1, True, 3 * TIMEOUT_MS)
     wait(log, 3 * TIMEOUT_MS - 1)
     assert states() == ["delivered"]
     wait(log, 1)
     assert states() == ["ready"]
 
-    worker.do(QUEUE, "take", 2, True, 10)
+    worker.do(QUEUE, "folkmoot_take", 2, True, 10)
     wait(log, 10)
     assert states() == ["delivered"]
     wait(log, TIMEOUT_MS)
@@ -108,7 +108,7 @@ def test_a_finished_job_leaves_no_deadline(log):
     worker = process(log)
     queue = worker.open("q", "queue")
     worker.do(queue, "put", b"job")
-    token, *_ = worker.do(queue, "take", 1, True, 10)
+    token, *_ = worker.do(queue, "folkmoot_take", 1, True, 10)
     assert log.mux.next_deadline() == log.time + 10
     worker.do(queue, "ack", token)
     assert log.mux.next_deadline() is None

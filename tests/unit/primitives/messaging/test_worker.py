@@ -255,7 +255,7 @@ def test_the_next_take_is_issued_before_the_acknowledgement_leaves(form, monkeyp
     send, unsent = ResourceHandle.send, []
 
     def record(handle, operation, *args, **options):
-        if operation == "take":
+        if operation.__name__ in ("take", "folkmoot_take"):
             unsent.append(len(handle.client.core.pipeline.outbox))
         return send(handle, operation, *args, **options)
 
