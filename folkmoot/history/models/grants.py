@@ -1,8 +1,8 @@
 """Models of locks, semaphores, elections and schedules, which track each holder's token and share.
 
 A grant takes effect between the request and the response or event that delivers its token. It ends
-when it is released or revoked, when its session ends, or at any time if it has a TTL. Grants that
-no client learned of are omitted, because their only effect is to keep other clients waiting.
+when it is released or revoked, when its session ends, or when its TTL has passed. Grants that no
+client learned of are omitted, because their only effect is to keep other clients waiting.
 
 A lease that repeats a request receives the same grant again. For a lease, even the first recorded
 response may therefore come long after the grant.
@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import NamedTuple
 
-from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource, Session
-from folkmoot.history.models.part import Part, becomes, session_end
+from folkmoot.history.calls import DELETED, FENCED, NEVER, UNKNOWN, Call, Resource, Session
+from folkmoot.history.models.part import Part, becomes, session_end, ttl_end
 
 EVERYTHING = 1 << 31
 """The capacity of a read-write lock, all of which a writer takes. Also stands for "no limit"."""
@@ -192,11 +192,20 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
             part.add(call, _keep, token, 0)
             if call.is_answered:
                 unreleased.pop(token, None)
-    extended = {call.args[0] for call in resource.effective("extend")}
-    position = _TTL_AT.get(resource.type_name)
+    ttl_ends = _ttl_ends(resource, claims)
     for token, claim in unreleased.items():
-        has_ttl = token in extended or bool(position and claim.arg(position))
-        part.add(session_end(claim, has_ttl=has_ttl), _keep, token, 0)
+        part.add(session_end(claim, ttl_ends.get(token, NEVER)), _keep, token, 0)
+
+
+def _ttl_ends(resource: Resource, claims: dict[int, Call]) -> dict[int, float]:
+    """Return the earliest time at which each grant's TTL can end."""
+    if (position := _TTL_AT.get(resource.type_name)) is None:
+        return {}
+    ends = {token: ttl_end(claim, claim.arg(position)) for token, claim in claims.items()}
+    for call in resource.effective("extend"):
+        if (token := call.args[0]) in ends:
+            ends[token] = min(ends[token], ttl_end(call, call.arg(1)))
+    return ends
 
 
 def _add_observations(part: Part, resource: Resource, claims: dict[int, Call]) -> None:

@@ -57,21 +57,28 @@ def perhaps(call: Call) -> Call:
     return attrs.evolve(call, ended=NEVER, output=UNKNOWN)
 
 
-def session_end(call: Call, *, has_ttl: bool = False) -> Call:
+def ttl_end(call: Call, ttl_ms: int | None) -> float:
+    """Return the earliest time at which a TTL that `call` set can end, or `NEVER` without a TTL.
+
+    Only half of the TTL counts, because the cluster measures it with a different clock.
+    """
+    return call.began + ttl_ms * 1_000_000 / 2 if ttl_ms else NEVER
+
+
+def session_end(call: Call, ttl_ends: float = NEVER) -> Call:
     """Return a synthetic call that ends the session of `call`, and that may never take effect.
 
     The session may end at any time after it sent both `call` and its last successful command. If
     `call` got a grant whose required confirmation is not recorded, that grant can be lost while the
-    session lives. The synthetic call may then take effect at any time after `call` began. The same
-    holds for a grant with a TTL, which the cluster takes from a silent session.
+    session lives. The synthetic call may then take effect at any time after `call` began. A session
+    that falls silent can also lose a grant and live on, but not before `ttl_ends`.
     """
-    may_end_alone = call.is_provisional or has_ttl
-    since = call.began if may_end_alone else max(call.began, call.session.alive_at)
+    since = call.began if call.is_provisional else max(call.began, call.session.alive_at)
     return Call(
         call.client,
         "end of session",
         (call.session.id,),
-        since,
+        min(since, ttl_ends),
         session=call.session,
         place=call.place,
     )

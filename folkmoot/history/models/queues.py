@@ -20,6 +20,7 @@ from folkmoot.history.models.part import (
     fits,
     perhaps,
     session_end,
+    ttl_end,
 )
 
 ABSENT, READY, DONE = "not put", "ready", "acknowledged"
@@ -78,7 +79,7 @@ def queue(resource: Resource) -> Iterator[Part]:
         was_put = is_old or any(fits(value, one) for one in values)
         item = items.setdefault(number, Part(f"item {number}", [READY], _describe))
         item.add(call, _move, READY, token, was_put, rank=token)
-        item.add(session_end(call, has_ttl=bool(call.arg(2))), _move, token, READY)
+        item.add(session_end(call, ttl_end(call, call.arg(2))), _move, token, READY)
     for call, token, number, _ in repetitions:
         items[number].add(call, _move, token, token, rank=token + 1)
     by_token = {one.token: one for one in deliveries}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import re
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from folkmoot.history.models.commands import COMMANDS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.primitives.base.grant_queue import GrantQueue
-from tests.support.history.stories import CHOICE, told, verdicts
+from tests.support.history.stories import CHOICE, lines_of, told, verdicts
 from tests.support.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
@@ -37,6 +38,22 @@ def test_one_wrong_answer_is_enough(story: str, tmp_path: Path) -> None:
     for choice in CHOICE.finditer(story):
         path.write_text(told(story, choice.start()))
         assert verdicts(path) == {Verdict.VIOLATION}, choice[0]
+
+
+@pytest.mark.parametrize(
+    ("ttl_ms", "verdict"), [(1, Verdict.LINEARIZABLE), (1000, Verdict.VIOLATION)]
+)
+def test_a_live_session_loses_a_grant_only_after_its_ttl(ttl_ms, verdict, tmp_path):
+    story = f"""lock: with 10 ms between the steps
+a: acquire(1, None, {ttl_ms}) -> 5
+b: acquire(1, None) -> 7
+a: acquire(2, 0) -> 0"""
+    path = tmp_path / "history"
+    with path.open("w") as file:
+        for line in lines_of(story):
+            times = {key: line[key] * 1_000_000 for key in line.keys() & {"began", "time"}}
+            print(json.dumps(line | times), file=file)
+    assert verdicts(path) == {verdict}
 
 
 def test_each_primitive_has_a_model_and_each_model_a_story() -> None:
