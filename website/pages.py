@@ -2,7 +2,8 @@
 
 - Home is the README, with the table of all pages below it.
 - Each example, CONTRIBUTING.md and CHANGELOG.md have a page.
-- The API reference comes from docstrings. The other reference pages are committed: see refresh.py.
+- The API reference comes from docstrings, the commands from `--help`, and the limit warnings from
+  the remedies of `doctor`. The other reference pages are committed: see refresh.py.
 - Links that lead out of docs/ lead to these pages.
 """
 
@@ -12,8 +13,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-import links  # MkDocs puts this directory on the path while it loads the hook
+import commands  # MkDocs puts this directory on the path while it loads the hook
+import links
 import reference
+import tables
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
@@ -57,6 +60,8 @@ def on_files(files: Files, config: Any) -> Files:
         "threat-model.md": (ROOT / "SECURITY.md").read_text(encoding="utf-8"),
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
         "wide.css": _STYLE,
+        "reference/commands.md": commands.commands_page(),
+        "reference/warnings.md": tables.warnings_page(),
         **reference.pages(),
     }
     for path in sorted((ROOT / "examples").glob("*.py")):
@@ -82,7 +87,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = readme + "\n\n" + markdown.replace("# Documentation", "## All pages", 1)
     up = "../" * page.file.src_uri.count("/")
     if not page.file.src_uri.startswith("reference/"):
-        markdown = links.for_site(markdown)
+        markdown = links.for_site(page.file.src_uri, markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)

@@ -8,7 +8,6 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from website import limits, links, methods, refresh
 
 REMEDY = "run `python -m website.refresh`"
-COMMANDS = "reference/commands.md"
 
 
 def read(page):
@@ -16,13 +15,8 @@ def read(page):
 
 
 def test_pages_are_current():
-    pages = [page for page in refresh.pages() if page != COMMANDS]
+    pages = refresh.pages()
     assert [page for page in pages if read(page) != refresh.render(page)] == [], REMEDY
-
-
-@pytest.mark.slow  # the layout depends on click's version, which only the long suite always pins
-def test_the_commands_are_current():
-    assert read(COMMANDS) == refresh.render(COMMANDS), REMEDY
 
 
 def test_every_primitive_lists_its_limits():
@@ -69,12 +63,25 @@ def test_an_outdated_limit_is_replaced():
     [
         ("`help(folkmoot.Map.set)`", "../../folkmoot/primitives/maps/map.py"),
         ("`help(folkmoot.integrations.sql.fence)`", "../../folkmoot/integrations/sql.py"),
-        ("`folkmoot log check --help`", "../reference/commands.md#folkmoot-log-check"),
     ],
 )
 def test_a_link_to_a_help_text_is_added_or_corrected(code, target):
     for text in (code, f"[{code}](moved.py)"):
         assert links.for_repository("guide/page.md", f"({text})") == f"([{code}]({target}))"
+
+
+@pytest.mark.parametrize(
+    ("name", "anchor"), [("log check", "#folkmoot-log-check"), ("COMMAND", "")]
+)
+def test_a_command_has_a_link_only_on_the_site(name, anchor):
+    code = f"`folkmoot {name} --help`"
+    assert links.for_repository("guide/page.md", f"[{code}](moved.md)") == code
+    assert links.for_site("guide/page.md", code) == f"[{code}](../reference/commands.md{anchor})"
+
+
+def test_the_site_links_to_the_table_of_warnings_instead_of_its_source():
+    text = "[warnings](../folkmoot/core/diagnostics/limits.py)"
+    assert links.for_site("monitoring.md", text) == "[warnings](reference/warnings.md)"
 
 
 def test_links_lead_to_files_of_the_repository():
