@@ -190,6 +190,5 @@ nav:
           - internals/fuzzing.md
           - internals/mutation-testing.md
           - internals/deployment-tests.md
-          - internals/results.md
           - internals/glossary.md
       - decisions.md

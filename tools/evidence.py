@@ -1,9 +1,9 @@
 """`python -m tools.evidence [NAME ...]`: run the long checks, and record their results.
 
-docs/internals/results.md gives the command of each check, with a link to its output in
-benchmarks/results/checks/NAME.md. That file is replaced by the tables that the command prints,
-whether it passes or fails. A passing result omits the rows that only help to diagnose a failure.
-The row of evidence.md that is marked `<!-- NAME -->` is then derived from that file.
+The output of each check in `COMMANDS` is in benchmarks/results/checks/NAME.md. That file is
+replaced by the tables that the command prints, whether it passes or fails. A passing result omits
+the rows that only help to diagnose a failure. The row of docs/internals/evidence.md that is marked
+`<!-- NAME -->` is then derived from that file.
 """
 
 from __future__ import annotations
@@ -22,10 +22,48 @@ from folkmoot import __version__
 from tests.support import sampling
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "internals" / "results.md"
 SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
 OUTPUTS = ROOT / "benchmarks" / "results" / "checks"
-COMMAND = re.compile(r"^Command: `python (?P<args>.+)` .*/checks/(?P<name>[\w-]+)\.md\)", re.M)
+COMMANDS = {
+    "sim": "-m tests.search.sim --first 32004000 --seeds 1000",
+    "disks": "-m tests.search.sim --with small-disks --first 824155 --seeds 15",
+    "leases": "-m tests.search.sim --with leases --first 702300 --seeds 40",
+    "one-host": "-m tests.search.sim --with one-host --first 9611100 --seeds 100",
+    "model": "-m tests.search.model",
+    "programs": "-m tests.search.programs --first 950550 --seeds 100",
+    "blocking": "-m tests.search.programs --blocking --first 951700 --seeds 100",
+    "contract": "-m tools.thorough tests/contracts/grants/test_contract.py -n 3 --timeout 120",
+    "outcomes": "-m tools.thorough tests/contracts/outcomes --timeout 3600",
+    "misbehaviour": "-m tools.thorough tests/contracts/misbehaviour -n 3 --timeout 120",
+    "machines": "-m tools.thorough tests/e2e/cluster/test_machine_mistakes.py -n 3 --timeout 300",
+    "applications": "-m tests.testbeds.applications --first 227 --seeds 3",
+    "web": "-m tools.thorough tests/e2e/frameworks/web --timeout 300",
+    "faults": "-m tests.testbeds.cells --fault each --rounds 1 --seed 86",
+    "shared": "-m benchmarks.one_host.shared_faults --seed 5 --seconds 180",
+    "procedures": "-m tests.search.procedures --first 128 --seeds 4",
+    "namespaces": (
+        "-m benchmarks.network --check --systems folkmoot --faults outage-2 forgotten "
+        "silent-proxies power-off new-address"
+    ),
+    "balancer": "-m tests.support.network.processes",
+    "load": "-m benchmarks.cluster.load --scale 0.5",
+    "soak": "-m benchmarks.cluster.soak --minutes 120 --rate 0.2",
+    "bugs": "-m tests.search.planted --seconds 10",
+    "inputs": "-m tests.search.inputs --seconds 420",
+    "protocol": "-m tests.search.fuzz --first 100000 --seconds 90",
+    "rules": "-m tests.search.fuzz --with rules --first 100000 --seconds 60",
+    "mutants": "-m tests.search.mutants --one-in 10 --seconds 3000",
+    "thorough": (
+        "-m tools.thorough --deselect=tests/search --deselect=tests/contracts "
+        '--deselect=tests/testbeds -k "not test_machine_mistakes.py" --timeout 1800'
+    ),
+    "branches": "-m tools.branches",
+    "recording": "-m benchmarks.features.recording",
+    "deploy": "-m tests.testbeds.deploy",
+    "dist": "-m tools.dist",
+    "upgrade": "-m tools.thorough tests/releases -n 3 --timeout 600",
+}
+"""For each check: the arguments for Python in its next run. Advance `--first` to try new seeds."""
 TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
 HEADING = re.compile(r"version (?P<version>\S+), commit .*\*\*(?P<verdict>passed|FAILED)\*\*")
 SUMMARY_ROW = re.compile(r"^(?P<method>\|.*<!-- (?P<name>[\w-]+) --> \|).*$", re.M)
@@ -132,11 +170,6 @@ CAVEATS = {"namespaces": "one fault can cost locks on a slow host"}
 """For a check that passes only sometimes: what the summary adds to its latest result."""
 
 
-def commands() -> dict[str, str]:
-    """Return the arguments for Python of each check, by its name."""
-    return {one["name"]: one["args"] for one in COMMAND.finditer(PAGE.read_text(encoding="utf-8"))}
-
-
 def renew(path: Path, args: str, commit: str) -> bool:
     """Run one check and save its result in `path`. Return whether it has passed."""
     began = time.monotonic()
@@ -171,6 +204,7 @@ def summarize(summary: str, outputs: Path) -> str:
                 raise
             amount = "Incomplete"
         verdict = "Passed" if has_passed else "**FAILED**"
+        verdict = f"[{verdict}](../../{OUTPUTS.relative_to(ROOT).as_posix()}/{path.name})"
         if caveat := CAVEATS.get(match["name"]):
             verdict += f"; {caveat}"
         return f"{match['method']} {amount} | {verdict} | {heading['version']} |"
@@ -179,14 +213,16 @@ def summarize(summary: str, outputs: Path) -> str:
 
 
 def main() -> int:
-    known = commands()
+    known = ", ".join(COMMANDS)
     parser = argparse.ArgumentParser(prog="python -m tools.evidence", description=__doc__)
-    parser.add_argument("names", nargs="*", default=[*known], help=f"of {', '.join(known)}")
+    parser.add_argument("names", nargs="*", default=[*COMMANDS], help=f"of {known}")
     names = parser.parse_args().names
-    if unknown := set(names) - set(known):
-        parser.error(f"there is no check {min(unknown)!r}: take one of {', '.join(known)}")
+    if unknown := set(names) - set(COMMANDS):
+        parser.error(f"there is no check {min(unknown)!r}: take one of {known}")
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
-    failed = [one for one in names if not renew(OUTPUTS / f"{one}.md", known[one], commit.strip())]
+    failed = [
+        one for one in names if not renew(OUTPUTS / f"{one}.md", COMMANDS[one], commit.strip())
+    ]
     SUMMARY.write_text(summarize(SUMMARY.read_text(encoding="utf-8"), OUTPUTS), encoding="utf-8")
     print(f"{SUMMARY.relative_to(ROOT)} is written. Failed: {', '.join(failed) or 'none'}.")
     return bool(failed)

@@ -69,7 +69,7 @@ def published_ratios(text):
         ("README.md", 14),
         ("docs/comparison.md", 52),
         ("docs/web-backends.md", 10),
-        ("docs/internals/results.md", 2),
+        ("docs/capacity.md", 2),
     ],
 )
 def test_each_published_ratio_is_the_quotient_of_its_rates(page, count):

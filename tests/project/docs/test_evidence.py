@@ -3,7 +3,7 @@
 import pytest
 
 from folkmoot import __version__
-from tools.evidence import AMOUNTS, OUTPUTS, SUMMARY, SUMMARY_ROW, commands, renew, summarize
+from tools.evidence import AMOUNTS, COMMANDS, OUTPUTS, SUMMARY, SUMMARY_ROW, renew, summarize
 
 
 def test_a_failure_replaces_an_earlier_pass(tmp_path):
@@ -26,11 +26,12 @@ def test_only_a_failure_keeps_its_diagnostic_rows(tmp_path, exit_code):
 def test_the_summary_shows_a_failure_that_printed_no_table(tmp_path):
     renew(tmp_path / "sim.md", "-c exit(1)", "abc")
     row = summarize("| Simulation <!-- sim --> | 600 seeds | Passed | 0.1.0 |", tmp_path)
-    assert row == f"| Simulation <!-- sim --> | Incomplete | **FAILED** | {__version__} |"
+    verdict = "[**FAILED**](../../benchmarks/results/checks/sim.md)"
+    assert row == f"| Simulation <!-- sim --> | Incomplete | {verdict} | {__version__} |"
 
 
 def test_the_summary_has_the_latest_result_of_every_check():
     summary = SUMMARY.read_text(encoding="utf-8")
     rows = {one["name"] for one in SUMMARY_ROW.finditer(summary)}
-    assert rows == commands().keys() == AMOUNTS.keys() == {one.stem for one in OUTPUTS.iterdir()}
+    assert rows == COMMANDS.keys() == AMOUNTS.keys() == {one.stem for one in OUTPUTS.iterdir()}
     assert summarize(summary, OUTPUTS) == summary
