@@ -1,6 +1,6 @@
 """Hooks of MkDocs: the pages that are made of something else than docs/.
 
-- Home is the README, with the table of all pages below it.
+- Home is the README, with the list of all pages below it.
 - Each example, CONTRIBUTING.md and CHANGELOG.md have a page.
 - The API reference comes from docstrings, the commands from `--help`, and the limit warnings from
   the remedies of `doctor`. The other reference pages are committed: see refresh.py.

@@ -1,7 +1,21 @@
 """Restored servers, and one that never sees rejected transactions, agree with the original.
 
 The logs have transactions, leases, handovers, process sessions, quotas and every feature level from
-4 on. Planted bugs show that a difference would be noticed.
+4 on. After each batch, three servers must have the same results, events and state as one that
+applies the whole log and never restarts:
+
+- One is restored from snapshots in a model of the store.
+- One restarts from the files that the real compaction wrote.
+- One applies an empty transaction in place of each rejected one. Its cached results are not
+  compared. Transactions under a bytes quota are exempt, because even a rejected write makes its
+  resource count towards that quota.
+
+The test runs seeds until each feature has occurred, and limits the share of exemptions. Planted
+bugs show that a difference would be noticed. It covers only the built-in machines, and no access
+rules, codecs or faulty machines.
+
+To run other seeds and count what occurs in them:
+`python -m tests.search.differential --first 1000 --seeds 200`.
 """
 
 from collections import Counter
