@@ -63,6 +63,8 @@ async def test_a_server_needs_the_setting(mount, kind, caplog):
             data_dir="volume",
             peer_address=peer,
             client_address=client,
+            peer_listen=peer,
+            client_listen=client,
             storage=folkmoot.StorageConfig(**storage),
         )
         return kind(config, machines=())

@@ -148,7 +148,7 @@ def test_a_job_can_use_a_closing_cluster_during_its_grace(url, jobs, is_copy):
         with cluster.mutex("mutex"), cluster.lock("lock"):
             task.check()
 
-    worker = cluster.queue("jobs").worker(job).start()
+    worker = cluster.queue("jobs", attempts=1).worker(job).start()
     jobs.put(1)
     jobs.put(2)
     with sibling, sibling.queue("other").worker(print) as other:

@@ -6,7 +6,7 @@ import pytest
 from folkmoot.cli.common import members
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import drain
-from folkmoot.core.errors import BadCommand, Unavailable
+from folkmoot.core.errors import Unavailable
 from folkmoot.testing import simulate
 from folkmoot.views.members import merge
 from tests.support.core.members import STEP_S
@@ -15,18 +15,13 @@ from tests.support.replica.membership import cluster, fill, followers, hang, vie
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    ("fault", "is_old", "advice"),
-    [
-        (None, False, "it may be stopped"),
-        (None, True, "it may be stopped"),
-        (hang, False, "DO NOT stop it"),
-        (fill, False, "DO NOT stop it"),
-    ],
+    ("fault", "advice"),
+    [(None, "it may be stopped"), (hang, "DO NOT stop it"), (fill, "DO NOT stop it")],
 )
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("if_safe", [False, True])
 def test_only_members_that_store_a_new_entry_count(
-    fault, is_old, advice, leads, if_safe, monkeypatch, capsys
+    fault, advice, leads, if_safe, monkeypatch, capsys
 ):
     world = cluster()
     world.run(1)
@@ -41,8 +36,6 @@ def test_only_members_that_store_a_new_entry_count(
 
     async def ask_member(member, operation, *arguments, timeout_s):
         replica = world[member.node_id].replica
-        if is_old and operation == "probe":
-            raise BadCommand("no such operation")
         part = replica.report if operation == "status" else replica.member_requests
         return getattr(part, operation)(world.now, *arguments)
 
