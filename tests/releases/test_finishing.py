@@ -74,6 +74,8 @@ class Store:
                     members=self.members,
                     data_dir=str(self.directory / str(member.node_id)),
                 )
+                while release == "old" != releases[0] and not replicas[0].raft.leader:  # noqa: ASYNC110
+                    await anyio.sleep(0.01)  # so that a new member leads
                 with pytest.MonkeyPatch.context() as patch:
                     if release == "old":
                         announce_level(patch, OLD)

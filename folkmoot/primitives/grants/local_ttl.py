@@ -29,9 +29,9 @@ class LocalTtl:
         self._has_lapsed = False
 
     @classmethod
-    def of(cls, ttl: Duration | None) -> LocalTtl | None:
-        """Return a TTL that has not started, or None if `ttl` is None."""
-        return None if ttl is None else cls(time_to_live(ttl))
+    def of(cls, ttl: Duration) -> LocalTtl:
+        """Return a TTL that has not started."""
+        return cls(time_to_live(ttl))
 
     def start(self, client: SessionDriver[Any]) -> None:
         """Start the TTL, on receiving the entry that starts it in the cluster.

@@ -90,6 +90,11 @@ BY_FORM = [
 BY_URL = [
     # On shared://, a grant is held through any stall. The other forms ask for heartbeats.
     ({"url": "shared", "form": _MUTEX, "ending": "expiry"}, RELEASED._asdict()),
+    # A grant that a running thread keeps at exit passes on as soon as the process has gone.
+    (
+        {"url": "shared", "form": "acquire discarded", "ending": "exit", "runtime": "threads"},
+        {"next": AT_ONCE},
+    ),
     # An embedded cluster ends with its only client, so there is no next waiter.
     ({"url": _EMBEDDED, "ending": f"{_STOP} exit collection"}, {"next": None}),
 ]

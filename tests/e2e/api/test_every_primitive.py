@@ -28,7 +28,9 @@ async def test_on_one_durable_node(server: Servers) -> None:
         await use_all(cluster, other)
         resources = []
         for kind, table in TABLES.items():  # something of each, for the next start
-            resource = cluster.client.resource(f"left {kind}", kind, 1, table.configs[-1])
+            # A permit must not accrue while the server restarts.
+            config = {"per_ms": 600_000} if kind == "rate_limiter" else table.configs[-1]
+            resource = cluster.client.resource(f"left {kind}", kind, 1, config)
             resources.append(resource)
             name, args = table.filling[0]
             session = cluster.client.session_id

@@ -112,6 +112,20 @@ def test_a_killed_command_keeps_its_lock_for_the_session_timeout(shared):
         assert not can_lock(cluster, 1)
 
 
+def test_the_server_outlasts_a_killed_command_that_was_its_only_client(shared):
+    times = "--session-timeout", 6, "--grace", 1
+    script = "echo started; exec sleep 30"
+    command = shared.start("-m", "folkmoot", "lock", "held", *times, "--", "sh", "-c", script)
+    assert command.stdout.readline() == "started\n"
+    command.kill()
+    time.sleep(1)  # an unneeded server exits sooner
+    with shared.open() as cluster:
+        assert not can_lock(cluster, 0)
+    wait_until(lambda: not shared.layout.has_server())
+    with shared.open() as cluster:
+        assert can_lock(cluster, 0)
+
+
 def test_a_job_does_not_go_to_a_dead_worker(shared):
     program = "import folkmoot.sync; folkmoot.sync.open().queue('q', attempts=1).worker(id).wait()"
     with shared.open() as cluster:

@@ -22,11 +22,11 @@ from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.raft import messages
 from folkmoot.core.replica import member_frames
 from folkmoot.core.snapshot.frames import Damaged, encode_snapshot
-from folkmoot.core.state import sessions
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.sessions import table as sessions
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack

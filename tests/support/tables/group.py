@@ -50,6 +50,6 @@ TABLE = table_of_kin(
     use,
     more,
     frees={"leave", "folkmoot_leave_if_silent"},
-    idle=[("leave", ["x"])],
+    idle=[("leave", ["x"]), ("folkmoot_leave_if_silent", [])],
     acts={"join", "send"},
 )

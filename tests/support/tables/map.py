@@ -125,7 +125,7 @@ async def use(cluster: Any, other: Any) -> None:
 
 
 FREES = {"check", "delete", "pop", "clear", "delete_prefix", "unsubscribe"}
-FILLING: list[Operation] = [("set", [str, b"", 1000]), ("subscribe", ["key", str])]
+FILLING: list[Operation] = [("set", [str, b"", 600_000]), ("subscribe", ["key", str])]
 ACTS = {"clear", "get_and_set"}
 IDLE: list[Operation] = [
     *(("set", ["1", b"", 0, 99999]), ("create", ["1", b""]), ("replace", ["1", b"", 0, b"x"])),

@@ -270,7 +270,7 @@ def test_the_log_names_a_revoked_job_while_it_still_runs(jobs, caplog):
 PROGRAM = """
 import os, signal, sys, threading, time
 import folkmoot.sync
-folkmoot.transport.shelter.CLEANUP_TIMEOUT_S = 0.5
+folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.5
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 jobs, begun = folkmoot.sync.open(sys.argv[1]).queue("jobs"), []
 

@@ -35,7 +35,7 @@ from folkmoot.core.session.queries import Query
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
-from tests.support.core.client_driver import CLUSTER, Driver
+from tests.support.core.client_driver import CAPABLE, CLUSTER, Driver
 from tests.support.sampling import scaled
 
 TIMEOUT_S = 3.0
@@ -80,7 +80,7 @@ class DumbServer:
     def take(self, kind: FrameType, fields: Any) -> None:
         match kind:
             case FrameType.HELLO:
-                self.say(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "a:1", {})
+                self.say(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "a:1", CAPABLE)
             case FrameType.OPEN_SESSION:
                 self._open(*fields)
             case FrameType.RESUME_SESSION:
