@@ -1,9 +1,12 @@
 """What a stopped process with the process lifetime keeps, with real clients in simulated time."""
 
+import time
+
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.history.recorder import FileRecorder
 from folkmoot.testing import simulate
 from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
 from tests.support.lifetime import connect, process_lifetime  # noqa: F401 - a fixture
@@ -32,9 +35,14 @@ def run(holder, observer):
             await observer(simulation, cluster)
 
     async def main(simulation):
+        # The history checker compares TTLs with recorded times. Real time keeps those in order.
+        patch.setattr(
+            FileRecorder, "now", lambda _: time.monotonic_ns() + int(simulation.time * 1e9)
+        )
         await simulation.start(observe, simulation, name="observer")
 
-    simulate(main, seed=1)
+    with pytest.MonkeyPatch.context() as patch:
+        simulate(main, seed=1)
 
 
 async def hang(_):
