@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
+from folkmoot.api.transaction import not_a_method
 from folkmoot.core.diagnostics.usage_hints import answers_guesses, record_caller_line
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Grant
@@ -27,9 +28,9 @@ R = TypeVar("R")
 class Transaction:
     """An atomic group of writes: `with cluster.transaction() as t`.
 
-    The operations are sent when the block ends, unless it raises. A write that is called directly
-    in the block is applied at once, and a nested transaction commits on its own. Both log a
-    warning, once for each kind of write. Writes from other tasks and threads are not reported.
+    The operations are sent when the block ends, unless it raises. A direct write or a nested
+    transaction in the block raises `UsageError`. IDs, rate limiters, acquisitions, leases and
+    `extend()` work there and take effect at once, as do the writes of other tasks and threads.
 
     A transaction can cause up to 100,000 events. Each watched change counts as an event, as does
     each holder or waiter of the resources involved.
@@ -76,11 +77,12 @@ class Transaction:
             An `Outcome` whose `value` is available after the commit.
 
         Raises:
-            UsageError: The operation cannot be added, or the transaction has ended.
+            UsageError: The operation cannot be added, or the call is outside the block. After the
+                101st operation, the transaction fails even if you catch this error.
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
-            raise self._async._not_a_method(operation)  # noqa: SLF001
+            raise not_a_method(operation)
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001
         if operation.__name__ == "touch":  # it may warn when the transaction commits
             record_caller_line()
@@ -106,6 +108,9 @@ class Transaction:
 
     def __enter__(self) -> Self:
         self._cluster.run(self._async.__aenter__)
+        block = self._async._block  # noqa: SLF001
+        assert block is not None
+        block.mark_context()  # the event loop has marked only its copy of this thread's context
         return self
 
     def __exit__(
@@ -119,4 +124,6 @@ class Transaction:
                 await grant.before_release(present_call().caller)
             await self._async.__aexit__(kind, error, trace)
 
+        # `leave` may never run, as when an enclosing grant is lost.
+        self._async._leave_block()  # noqa: SLF001
         self._cluster.run(leave)

@@ -368,6 +368,8 @@ class MachineHarness:
 
     folkmoot_attempt: int | None = None
     """Always `None`: to a state machine, a lease is a session like any other."""
+    folkmoot_until = 0
+    """Always 0: the harness applies each command by itself."""
 
     def folkmoot_was_released(self, session: int) -> bool:
         """Return `False`: the harness treats the end of every session as the loss of a holder.

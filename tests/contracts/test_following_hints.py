@@ -245,14 +245,7 @@ async def warnings_of(program, code):
     return [one for one in caught if "never entered" in str(one.message)]
 
 
-@pytest.mark.parametrize(
-    "mistake",
-    [
-        *CALLS,
-        "cluster.transaction().do(cluster.counter('n').add, 1)",
-        "cluster.transaction().require((1, 1))",
-    ],
-)
+@pytest.mark.parametrize("mistake", CALLS)
 @pytest.mark.heavy
 async def test_a_call_without_with_warns_once_at_its_line(program, mistake):
     [warning] = await warnings_of(program, mistake)

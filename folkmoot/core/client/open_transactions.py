@@ -1,28 +1,36 @@
-"""Notices writes that are made directly inside a `transaction()` block.
+"""Refuses writes that are made directly inside a `transaction()` block.
 
-Such a write looks atomic, but is applied at once and stays if the block fails. It is reported in
-the log, because `warnings.warn` would stop programs that treat warnings as errors.
+Such a write looks atomic, but would be applied at once, and stay if the transaction failed.
+
+Code is inside a block if it has both the task or thread and the context that entered it. Neither
+suffices: a new task inherits the context, and a pool's thread serves other requests, each in its
+own context, while a generator is suspended in the block.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from weakref import ref
 
-from folkmoot.core import lazy_attrs
-from folkmoot.core.diagnostics import loggers
+from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime.backend import caller
 from folkmoot.core.session.resources import Target
 
 
-@lazy_attrs.define(eq=False)
 class TransactionBlock:
-    """The state of one `with transaction()` block. `OpenTransactions` refers to it weakly, so an
-    abandoned transaction stops counting as open when it is garbage collected.
+    """The identity of one `with transaction()` block. It is referred to weakly, so an abandoned
+    transaction stops counting as open when it is garbage collected.
     """
 
-    has_direct_write: bool = False
+    def mark_context(self) -> None:
+        """Record that the current context has entered this block."""
+        _ENTERED.set((*(key for key in _ENTERED.get() if key() is not None), ref(self)))
+
+
+_ENTERED: ContextVar[tuple[ref[TransactionBlock], ...]] = ContextVar("folkmoot_blocks", default=())
+"""The blocks that this context has entered, of all clients. Some may have ended."""
 
 
 class OpenTransactions(dict[ref[TransactionBlock], ref[object]]):
@@ -31,61 +39,49 @@ class OpenTransactions(dict[ref[TransactionBlock], ref[object]]):
     The task is held weakly too, because the traceback of a failed task keeps its blocks alive.
     """
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._reported: set[tuple[str, str]] = set()
-
-    def enter(self, block: TransactionBlock) -> None:
-        """Record that the calling task or thread has entered a transaction block."""
+    def enter(self) -> TransactionBlock:
+        """Open a block for the caller, or raise UsageError if it is inside another."""
+        if self._enclosing() is not None:
+            raise UsageError(
+                "transactions do not nest: add these operations to the enclosing transaction, or "
+                "move them outside its block"
+            )
+        block = TransactionBlock()
         self[ref(block, lambda key: self.pop(key, None))] = ref(caller())
+        block.mark_context()
+        return block
 
     def leave(self, block: TransactionBlock) -> None:
-        """Record that a transaction block has ended. Idempotent."""
+        """Record that a block has ended. Any thread may call this."""
         self.pop(ref(block), None)
 
     @contextmanager
-    def unwatched(self) -> Iterator[None]:
-        """Suspend the caller's warnings about direct writes inside a transaction block. Used for
-        writes that the library itself makes.
-        """
-        blocks = self._enclosing()
-        for block in blocks:
-            self.leave(block)
+    def allowing_writes(self) -> Iterator[None]:
+        """Exempt writes that nobody would want undone, such as reserving IDs or a renewal."""
+        key = self._enclosing() if self else None
+        if key is None:
+            yield
+            return
+        entered = _ENTERED.get()
+        _ENTERED.set(tuple(one for one in entered if one != key))
         try:
             yield
         finally:
-            for block in blocks:
-                self.enter(block)
+            _ENTERED.set(entered)
 
     def note_write(self, target: Target, operation: object) -> None:
-        """Log a warning if the caller makes this direct write inside a transaction block. It is
-        logged once for each pair of resource type and operation.
-        """
-        kind, name = target.type_name, target.name
-        operation_name = str(getattr(operation, "__name__", operation))
-        self._warn(
-            (kind, operation_name),
-            f"a direct write to {kind} {name!r} ({operation_name}) inside a transaction block is "
-            "applied at once, and stays if the transaction fails: pass the method to t.do(), as in "
-            "t.do(counter.add, 1), or call it outside the block",
-        )
+        """Raise UsageError if the caller is inside a transaction's block."""
+        if self._enclosing() is not None:
+            subject = f"{target.type_name} {target.name!r}" if target.name else "the cluster"
+            name = str(getattr(operation, "__name__", operation)).removeprefix("folkmoot_")
+            raise UsageError(
+                f"a direct write to {subject} ({name}) would not be part of the enclosing "
+                "transaction: pass the method to t.do(), as in t.do(counter.add, 1), or call it "
+                "outside the block"
+            )
 
-    def note_commit(self) -> None:
-        """Warn, once, if the caller commits a transaction inside the block of another."""
-        self._warn(
-            ("transaction", "commit"),
-            "a transaction inside another transaction's block commits on its own, and stays if the "
-            "outer one fails: add its operations to the outer one, or move it outside the block",
-        )
-
-    def _warn(self, subject: tuple[str, str], text: str) -> None:
-        blocks = self._enclosing()
-        for block in blocks:
-            block.has_direct_write = True
-        if blocks and subject not in self._reported:
-            self._reported.add(subject)
-            loggers.client.warning("%s", text, extra={"folkmoot_event": "direct_write"})
-
-    def _enclosing(self) -> list[TransactionBlock]:
-        me = caller()
-        return [block for key, owner in self.copy().items() if owner() is me and (block := key())]
+    def _enclosing(self) -> ref[TransactionBlock] | None:
+        for key in _ENTERED.get():
+            if key() is not None and (owner := self.get(key)) and owner() is caller():
+                return key
+        return None

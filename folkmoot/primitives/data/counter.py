@@ -197,9 +197,8 @@ class Counter(Waiting, Watchable):
     ) -> Reading:
         """Wait until the value is within a range.
 
-        The servers check every change, so even a brief match counts, including one between two
-        operations of a transaction. The wait continues after session expiry, but can miss a match
-        between the two sessions.
+        The servers check every change, so even a brief match counts. A transaction is one change.
+        The wait continues after session expiry, but can miss a match between the two sessions.
 
         Args:
             at_least: The inclusive lower bound.

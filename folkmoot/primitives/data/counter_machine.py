@@ -54,7 +54,8 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     """A bounded integer, and the requests that wait for it to enter a range.
 
     - low <= value <= high, always.
-    - The current value satisfies no waiter: the log entry that satisfies a waiter also removes it.
+    - The current value satisfies no waiter: the command or transaction that satisfies a waiter also
+      removes it.
     """
 
     type_name = "counter"
@@ -253,8 +254,10 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
             )
         context.accept()
         old, self._value = self._value, value
-        if value == old:
-            return
-        self.tell(context, "changed", [value, old])
-        for waiter in self._waits.take(value):
-            self.answer(context, waiter.session, waiter.request, value)
+        until = context.folkmoot_until
+        if value != old:
+            self.tell(context, "changed", [value, old])
+        # In a transaction, only the last command wakes waiters, even if it changes nothing itself.
+        if (until == context.index) if until else (value != old):
+            for waiter in self._waits.take(value):
+                self.answer(context, waiter.session, waiter.request, value)

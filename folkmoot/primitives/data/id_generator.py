@@ -76,8 +76,7 @@ class IdGenerator(Proxy):
         try:
             if not self._left:
                 rest: WriteOptions = {**options, "timeout": budget.seconds()}
-                with self._client.transactions.unwatched():  # an unused id does no harm
-                    self._left = await self.block(self._block, **rest)
+                self._left = await self.block(self._block, **rest)
         finally:
             self._fetching.release()
 
@@ -97,7 +96,8 @@ class IdGenerator(Proxy):
         size = integer(size, "size", 1)
         if size > BLOCK_MAX:
             raise UsageError(f"block({size}): the maximum block size is {BLOCK_MAX}")
-        last = await self._counter.add(size, **options)
+        with self._client.transactions.allowing_writes():  # an unused ID does no harm
+            last = await self._counter.add(size, **options)
         return range(last - size + 1, last + 1)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:

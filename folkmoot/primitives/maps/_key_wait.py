@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
 from folkmoot.core.types import Duration
-from folkmoot.primitives.maps.map_listing import EVENTS, new_value, read_after
+from folkmoot.primitives.maps.map_listing import EVENTS, read_after
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
@@ -20,8 +20,14 @@ Accepts = Callable[[bytes], Awaitable[bool]]
 """Decides whether a stored value is the one that the caller wants."""
 
 
+_State = tuple[bytes | None, int]
+"""The key's value, or None if it is absent, and the revision up to which the transaction that set
+it may change it again, or 0.
+"""
+
+
 class _KeySource:
-    """Yields `[value]` for each state of the key, or `[]` if it is absent."""
+    """Yields each state of the key."""
 
     events: Mapping[str, bool] = EVENTS
 
@@ -30,13 +36,31 @@ class _KeySource:
         self._resource = resource
         self._key = key
 
-    def change(self, event: WatchEvent) -> list[bytes]:
-        return [new_value(event)] if event.kind == "set" else []
+    def change(self, event: WatchEvent) -> _State:
+        if event.kind != "set":
+            return None, 0
+        _, value, *until, _ = event.payload
+        return value, until[0] if until else 0
 
-    async def present(self, since: int, backlog: WatchBacklog) -> list[bytes]:
+    async def present(self, since: int, backlog: WatchBacklog) -> _State:
         data, index = await read_after(self._resource, since, MapMachine.get, self._key)
         backlog.take_until(index)
-        return [] if data is None else [data]
+        return data, 0
+
+
+class _KeyWatch(Watch[_State]):
+    async def next_value(self) -> bytes | None:
+        """Return the key's value after the next write or whole transaction.
+
+        Returns None if the key is absent then, or if the rest of the transaction was missed.
+        """
+        data, until = await anext(self)
+        if not until:
+            return data
+        rest = await self._await_events_until(until)
+        if rest is None:
+            return None
+        return self.source.change(rest[-1])[0] if rest else data
 
 
 async def wait_for_key(
@@ -53,8 +77,9 @@ async def wait_for_key(
     if data is not None and await accepts(data):
         return data
     with left.limit(message, resource.client):
-        async with Watch(resource, _KeySource(resource, key), initial=True) as states:
+        watch = _KeyWatch(resource, _KeySource(resource, key), initial=True)
+        async with watch:
             while True:
-                for data in await anext(states):
-                    if await accepts(data):
-                        return data
+                data = await watch.next_value()
+                if data is not None and await accepts(data):
+                    return data

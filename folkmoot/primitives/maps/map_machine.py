@@ -20,6 +20,8 @@ Most commands return their revision, which is the index of their own log entry. 
 An event goes to each session that subscribed to the key, including the session that changed it:
 
     set       [key, value, old value or nil]
+              [key, value, until, old value or nil]   in a transaction whose later commands, up to
+                                                      the index `until`, may change the key again
     removed   [key, old value]
     expired   [key, old value]
     left      [key, old value]   the owning session has ended
@@ -165,6 +167,12 @@ def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
     if ttl <= EPOCH:
         return 3
     return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
+
+
+def _until(context: Context) -> tuple[int, ...]:
+    """Return the optional field `until` of a "set" event."""
+    until = context.folkmoot_until
+    return (until,) if until > context.index else ()
 
 
 def _uninterned(key: str) -> str:
@@ -803,7 +811,7 @@ class MapMachine(HistoryMachine):
         if self._subscriptions:
             sessions = self._subscriptions.matching(key)
             if sessions:
-                context.publish(sessions, "set", [key, value, before])
+                context.publish(sessions, "set", [key, value, *_until(context), before])
         # This is `_folkmoot_record`, inlined to save a call on every write.
         if (history := self._folkmoot_history) is not None:
             run = context.index, context.time, "set", ((key, value, before),)
@@ -836,12 +844,15 @@ class MapMachine(HistoryMachine):
         if not subscriptions and self._folkmoot_history is None:
             return
         payloads = list(zip(values, values.values(), before, strict=True))
+        events: Sequence[Any] = payloads
+        if until := _until(context):
+            events = [(key, value, *until, old) for key, value, old in payloads]
         if old_bytes > CLEAR_BYTES_MAX or not subscriptions.are_alike(values):
-            for payload in payloads:
+            for payload in events:
                 if sessions := subscriptions.matching(payload[0]):
                     context.publish(sessions, "set", [*payload])
         elif sessions := subscriptions.matching(payloads[0][0]):
-            context.folkmoot_publish_all(sessions, "set", payloads)
+            context.folkmoot_publish_all(sessions, "set", events)
         self._folkmoot_record_sets(context, payloads, sum(map(len, values)) + new_bytes + old_bytes)
 
     def _folkmoot_shard(self) -> None:

@@ -317,8 +317,9 @@ class Member(Session):
 
         Commands are applied in order, so it is enough to send a no-op and await its response.
         """
-        with suppress(FolkmootError):
-            await self.cluster.client.directory.command("choice_over", 0, timeout=CLOSE_TIMEOUT_S)
+        client = self.cluster.client
+        with suppress(FolkmootError), client.transactions.allowing_writes():
+            await client.directory.command("choice_over", 0, timeout=CLOSE_TIMEOUT_S)
 
 
 def _closed_error() -> SessionClosed:

@@ -1,13 +1,17 @@
-"""A write that is called directly in a transaction block applies, with a warning in the log."""
+"""A write that is called directly in a transaction block is refused. Nothing else is."""
 
+import contextvars
+import gc
 import threading
+from contextlib import contextmanager
 
 import anyio
 import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.support.sync.logs import logged
+from folkmoot import UsageError
+from tests.support.polling import wait_until
 
 
 @pytest.fixture
@@ -34,63 +38,107 @@ def cluster():
         lambda cluster: cluster.semaphore("r").resize(2),
     ],
 )
-def test_each_primitive_warns(cluster, write, caplog):
-    with cluster.transaction():
+def test_each_primitive_refuses(cluster, write):
+    with pytest.raises(UsageError, match=r"'r' .* t\.do\("), cluster.transaction():
         write(cluster)
-    [message] = logged(caplog)
-    assert "'r'" in message
-    assert "t.do(" in message
+    assert cluster.resources() == []
 
 
-def test_the_write_stays_and_is_reported_once(cluster, caplog):
-    total = cluster.counter("total")
-    for _ in range(2):
-        with pytest.raises(ZeroDivisionError), cluster.transaction():
-            total.add(1) / 0
-    assert (total.get(), len(logged(caplog))) == (2, 1)
+def test_a_refused_write_fails_the_transaction(cluster):
+    ann, bob = cluster.counter("ann"), cluster.counter("bob")
+    with pytest.raises(UsageError, match="direct write"), cluster.transaction() as t:  # noqa: PT012
+        t.do(ann.add, -1)
+        t.do(bob.add(1))
+    assert (ann.get(), bob.get()) == (0, 0)
 
 
-def test_acknowledging_a_job_directly_warns(cluster, caplog):
+def test_acknowledging_a_job_directly_is_refused(cluster):
     jobs = cluster.queue("jobs")
     jobs.put(1)
-    with jobs.take() as task, cluster.transaction():
-        task.release()
-    assert "queue 'jobs' (release)" in logged(caplog)[0]
+    with jobs.take() as task:
+        with pytest.raises(UsageError, match="queue 'jobs'"), cluster.transaction():
+            task.release()
+        assert task.held
 
 
-def test_a_nested_transaction_warns(cluster, caplog):
-    with cluster.transaction(), cluster.transaction() as inner:
-        inner.do(cluster.counter("c").add, 1)
-    [message] = logged(caplog)
-    assert "commits on its own" in message
+def test_a_nested_transaction_is_refused_before_its_block_runs(cluster):
+    with cluster.transaction() as outer:
+        with pytest.raises(UsageError, match="do not nest"), cluster.transaction():
+            pytest.fail("the block ran")
+        outer.do(cluster.counter("c").add, 1)
+    assert cluster.counter("c").get() == 1
 
 
-def test_correct_blocks_are_silent(cluster, caplog):
-    table, ids = cluster.map("m"), cluster.id_generator("ids")
+def test_a_transaction_that_was_never_entered_takes_no_operation(cluster):
+    with pytest.raises(UsageError, match="never entered"):
+        cluster.transaction().do(cluster.counter("c").add, 1)
+
+
+def test_ids_limiters_acquisitions_and_renewals_are_allowed(cluster):
+    table, ids, lock = cluster.map("m"), cluster.id_generator("ids"), cluster.lock("l")
     with cluster.transaction() as t:
-        with cluster.lock("l"):
-            t.do(table.set, str(ids.next()), table.get("a"))
-        other = threading.Thread(target=table.set, args=("b", 1))
+        cluster.rate_limiter("r", rate=10).acquire()
+        lease = cluster.lease(60)
+        lease.renew()
+        with lock.hold(ttl=60) as held, cluster.locks("a", "b"), cluster.semaphore("s").hold():
+            lock.extend(held, 90)
+            t.do(table.set, str(ids.next()), [*ids.block(2)], lease=lease)
+    assert table.items() == [("1", [2, 3])]
+
+
+def test_other_threads_and_clusters_may_write(cluster):
+    table = cluster.map("m")
+    with folkmoot.sync.open("memory://") as second, cluster.transaction():
+        other = threading.Thread(target=contextvars.copy_context().run, args=(table.set, "a", 1))
         other.start()
         other.join()
+        with second.transaction() as t:
+            t.do(second.map("m").set, "b", 1)
     table.set("c", 1)
-    assert (table.size(), logged(caplog)) == (3, [])
+    assert table.keys() == ["a", "c"]
 
 
-def test_passing_a_result_says_that_the_write_has_run(cluster):
-    table = cluster.map("m")
-    with pytest.raises(folkmoot.UsageError, match="has already run") as caught:  # noqa: SIM117
+def test_a_thread_may_serve_another_request_while_a_block_is_suspended(cluster):
+    """FastAPI runs the two halves of a dependency with `yield` in a pool's threads."""
+
+    @contextmanager
+    def dependency():
         with cluster.transaction() as t:
-            t.do(table.set("a", 1))
-    assert (caught.value.applied, table.get("a")) == ("yes", 1)
+            yield t
+
+    table, block = cluster.map("m"), dependency()
+    contextvars.copy_context().run(block.__enter__).do(table.set, "a", 1)
+    contextvars.copy_context().run(table.set, "b", 1)
+    contextvars.copy_context().run(block.__exit__, None, None, None)
+    assert table.keys() == ["a", "b"]
 
 
-async def test_only_the_task_of_the_block_is_warned(caplog):
-    async with folkmoot.open("memory://") as cluster, cluster.transaction() as t:
+def test_writes_resume_after_a_block_that_lost_its_lock(cluster):
+    lock = cluster.lock("l")
+    with pytest.raises(folkmoot.LockLost), lock as held, cluster.transaction() as t:  # noqa: PT012
+        t.do(cluster.counter("c").add, 1)
+        breaker = threading.Thread(target=lock.break_lock)
+        breaker.start()
+        breaker.join()
+        wait_until(lambda: not held.held)
+    assert cluster.counter("c").add(2) == 2
+
+
+def test_writes_resume_after_an_abandoned_block(cluster):
+    cluster.transaction().__enter__()
+    gc.collect()
+    with cluster.transaction() as t:
+        t.do(cluster.counter("c").add, 1)
+    assert cluster.counter("c").add(1) == 2
+
+
+async def test_only_the_task_of_the_block_is_refused():
+    async with folkmoot.open("memory://") as cluster:
         table = cluster.map("m")
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(table.set, "a", 1)
-        assert not caplog.messages
-        with pytest.raises(folkmoot.UsageError, match="directly has already run"):
-            t.do(await table.set("b", 1))
-        assert "map 'm' (set)" in caplog.text
+        async with cluster.transaction():
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(table.set, "a", 1)
+            await cluster.id_generator("ids").next()
+            with pytest.raises(UsageError, match="map 'm'"):
+                await table.set("b", 1)
+        assert await table.keys() == ["a"]

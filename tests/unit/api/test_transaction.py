@@ -144,21 +144,6 @@ async def test_each_sees_those_before_it() -> None:
         assert (rest.value, await jobs.size(), await tree.get("/a/b")) == (0, 2, 2)
 
 
-@pytest.mark.parametrize(("changes", "is_waiting"), [([-1, 3], False), ([2], True)])
-async def test_a_wait_sees_each_operation(changes, is_waiting) -> None:
-    async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
-        unfinished = cluster.counter("unfinished")
-        await unfinished.set(1)
-        tasks.start_soon(lambda: unfinished.wait_for(at_most=0))
-        await anyio.sleep(1)
-        async with cluster.transaction() as t:
-            for change in changes:
-                t.do(unfinished.add, change)
-        found = await unfinished.describe()
-        assert (found.value, found.waiting) == (3, is_waiting)
-        tasks.cancel_scope.cancel()
-
-
 async def test_conditions_change_nothing_and_are_named_when_they_fail() -> None:
     async with folkmoot.open("memory://") as cluster:
         prices, sold = cluster.map("prices"), cluster.counter("sold")
@@ -410,7 +395,7 @@ async def test_more_than_a_frame_takes() -> None:
             async with Transaction(it.clients[0]) as t:
                 for number in range(3):
                     t.do(map_.set, str(number), b"x" * 500_000)
-        with pytest.raises(folkmoot.UsageError, match="1 to 100"):
+        with pytest.raises(folkmoot.UsageError, match="can have 100 operations"):
             async with Transaction(it.clients[0]) as t:
                 for number in range(101):
                     t.do(map_.set, str(number), 1)

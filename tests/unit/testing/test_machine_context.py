@@ -18,6 +18,7 @@ CALLS = {
     "version": (["c.version"], ["c.version = 2"]),
     "epoch": (["c.epoch"], ["c.epoch = 2"]),
     "folkmoot_attempt": (["c.folkmoot_attempt"], ["c.folkmoot_attempt = 1"]),
+    "folkmoot_until": (["c.folkmoot_until"], ["c.folkmoot_until = 1"]),
     "accept": (["c.accept"], ["c.accept(1)"]),
     "client_name": (["c.client_name(s)", "c.client_name(999)"], ["c.client_name([s])"]),
     "lives": (["c.lives(s)", "c.lives(s, 5)"], ["c.lives([s])", "c.lives(s, 'x')"]),

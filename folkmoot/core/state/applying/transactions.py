@@ -42,6 +42,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, REQUIRE
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.state.applying.answers import BadAnswer, carry, carry_error
 from folkmoot.core.state.applying.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
@@ -63,6 +64,8 @@ EVENTS_MAX = 100_000
 
 The work budget can defer ordinary commands, but it cannot interrupt a transaction.
 """
+WHOLE_WAITS_LEVEL = 9
+"""The feature level from which waiters see only a transaction's result (`folkmoot_until`)."""
 PART = 100
 """The work charged for each command's dry run, which may examine a thousand keys."""
 
@@ -86,6 +89,7 @@ class _TrialContext:
     """The read-only context of a command's dry run, which ends at `accept`."""
 
     folkmoot_provisional = None
+    folkmoot_until = 0
 
     def __init__(self, entry: EntryContext) -> None:
         self.index = self.time = self.session = 0
@@ -364,8 +368,10 @@ class TransactionRunner(TransactionDryRun):
         """Apply the commands, all of which have passed their dry run."""
         context, answers = self._context, Answers([None])
         done: dict[Resource, str] = {}
+        untils = {} if plain else self._untils(operations)
         for position, operation in enumerate(operations):
             context.move_to(context.index + 1)
+            context.until = untils.get(position, 0)
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
@@ -394,7 +400,21 @@ class TransactionRunner(TransactionDryRun):
             answers.size_bytes += size_bytes
             if reference != DIRECTORY:
                 done[context.resource] = name
+        context.until = 0
         return answers
+
+    def _untils(self, operations: Sequence[list[Any]]) -> dict[int, int]:
+        """Return `Context.folkmoot_until`, by position, for the commands that share a resource."""
+        if level_of(self._context.levels, PROGRAM) < WHOLE_WAITS_LEVEL:
+            return {}
+        positions: dict[str, list[int]] = {}
+        for position, (reference, *_) in enumerate(operations):
+            if type(reference) is list:
+                positions.setdefault(reference[0], []).append(position)
+            elif (resource := self._directory.resources.get(reference)) is not None:
+                positions.setdefault(resource.name, []).append(position)
+        first = self._context.index + 1
+        return {at: first + one[-1] for one in positions.values() if len(one) > 1 for at in one}
 
     def _try_plain(self, commands: list[_Plain]) -> tuple[int, CommandError] | None:
         """The fast path of `_try_all`, for commands that need no `Plan`."""

@@ -75,6 +75,13 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    @property
+    def folkmoot_until(self) -> int:
+        """0, unless the command's transaction uses this resource more than once. It is then the
+        index of the last of those commands. Internal to built-in machines.
+        """
+        ...
+
     def folkmoot_was_released(self, session: int) -> bool:
         """Return whether an ended session is a lease that its holder revoked.
 
