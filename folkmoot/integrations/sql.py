@@ -43,6 +43,19 @@ _INSERT_ON_MYSQL = (
     "ON DUPLICATE KEY UPDATE writes = writes"
 )
 _WRITES = "SELECT writes FROM folkmoot_fences WHERE name = {} AND token <= {}"
+_UNFIT_ON_MYSQL = (
+    "SELECT 1 FROM information_schema.tables "
+    "WHERE table_schema = DATABASE() AND table_name = 'folkmoot_fences' "
+    "AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO') "
+    "UNION ALL SELECT 1 FROM information_schema.columns "
+    "WHERE table_schema = DATABASE() AND table_name = 'folkmoot_fences' "
+    "AND column_name = 'name' AND RIGHT(collation_name, 3) = '_ci'"
+)
+"""Returns a row if the table locks no rows, or gives names that differ in case the same row."""
+_REPAIR_ON_MYSQL = (
+    "ALTER TABLE folkmoot_fences "
+    "MODIFY name VARCHAR(512) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ENGINE=InnoDB"
+)
 _GREATEST = "SELECT token FROM folkmoot_fences WHERE name = {}"
 _MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
 """The dialect and driver names that identify MySQL or MariaDB."""
@@ -66,16 +79,17 @@ def create_table(connection: Any) -> None:
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
     """Check and record a fencing token in the current transaction.
 
-    Call it first, because earlier reads are not protected. Call it outside any savepoint, because
-    the protection can end with that savepoint.
+    Call it first, because earlier reads are not protected. The protection can end with a savepoint,
+    so it is refused inside `begin_nested()` or a nested `atomic()`, except for those of Django's
+    `TestCase` and of a joined test session. It cannot see a savepoint made in SQL or by the driver.
 
     Given a SQLAlchemy `Session`, it also flushes changes to the session's persistent objects and
     reloads them. That makes it safe with `expire_on_commit=False`, and takes up to one query per
     loaded object and relationship.
 
-    **Load filtered relationships after the last fence.** Like `session.refresh()`, the reload drops
-    the filters of `contains_eager()` and of `selectinload()` with `and_()`. Such a collection then
-    has all its rows, or none if the relationship has `lazy="noload"`.
+    **Load filtered relationships after the last fence.** If the reload would drop an `and_()`
+    filter, the fence is refused. `contains_eager()` leaves no trace of its filter, so such a
+    collection gets all its rows, as after `session.refresh()`.
 
     For a `Session` with several binds, pass
     `session.connection(bind_arguments={"mapper": Account})`. A connection gives no access to the
@@ -85,7 +99,7 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
     unknown driver without an `autocommit` attribute (PEP 249).
 
     On MySQL and MariaDB, names that differ only in trailing spaces share a row, and fencing a known
-    name takes four statements instead of one.
+    name takes five statements instead of one.
 
     Args:
         connection: A DB-API or Django connection, or a SQLAlchemy `Connection` or `Session`. For
@@ -97,16 +111,37 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
         Fenced: A higher token has fenced this name. Roll back, as `with connection:` does.
         ConditionFailed: On MySQL, an earlier read hides the last holder's writes. Roll back and
             retry.
-        UsageError: No transaction is open, the driver is unsupported, or an argument is invalid.
+        UsageError: No transaction is open, a savepoint is, the driver or the table is unsupported,
+            or an argument is invalid.
     """
     if not isinstance(name, str):
         raise UsageError(f"{name!r} is no name: give that of the lock, as a text")
     token = token_of(grant)
-    _check_token(_connection_of(connection), name, token)
+    target = _connection_of(connection)
+    if _is_in_savepoint(target):
+        raise UsageError(
+            f"{name!r}: a fence can end with its savepoint, before the transaction does: call "
+            "fence() before begin_nested() or a nested atomic(), or use a transaction of its own"
+        )
+    _check_token(target, name, token)
     if _is_session(connection):
         from folkmoot.integrations._orm import reload_objects
 
         reload_objects(connection)
+
+
+def _is_in_savepoint(connection: Any) -> bool:
+    """Whether the application has a savepoint open, as far as SQLAlchemy or Django knows."""
+    if _is_sqlalchemy(connection):
+        if not connection.in_nested_transaction():
+            return False
+        from folkmoot.integrations._orm import is_session_transaction
+
+        return not is_session_transaction(connection.get_nested_transaction())
+    # In a Django TestCase, the application's outermost block stands for its transaction.
+    blocks = connection.atomic_blocks if hasattr(connection, "in_atomic_block") else ()
+    own = [block for block in blocks if not block._from_testcase]  # noqa: SLF001
+    return any(block.savepoint for block in own[1:])
 
 
 def _check_token(connection: Any, name: str, token: int) -> None:
@@ -153,13 +188,20 @@ def _lock_on_mysql(connection: Any, name: str, token: int) -> None:
             f"{name!r}: this transaction began to read before the last holder committed, and "
             "would not see its writes: roll back, take all locks, and call fence() first"
         )
+    # Not earlier: on MySQL, this read would fix the snapshot before the row is locked.
+    if _execute(connection, _UNFIT_ON_MYSQL).fetchall():
+        raise UsageError(
+            f"{name!r}: the table folkmoot_fences has no transactions or ignores the case of "
+            f"names. Stop all writers, including paused ones, and run: {_REPAIR_ON_MYSQL}"
+        )
 
 
 def _connection_of(connection: Any) -> Any:
     """Return the one connection that statements go to. Raises UsageError if it is an async one."""
     connection = getattr(connection, "driver_connection", connection)  # `engine.raw_connection()`
     if not hasattr(connection, "commit") and not hasattr(connection, "close"):
-        raise UsageError(f"{connection!r} is not a connection: pass one, such as engine.begin()'s")
+        given = type(connection).__name__  # a connection string may have a password
+        raise UsageError(f"this {given} is not a connection: pass one, such as engine.begin()'s")
     if inspect.iscoroutinefunction(getattr(connection, "commit", None) or connection.close):
         raise UsageError(
             f"{connection!r} has to be awaited: use SQLAlchemy's AsyncSession, as in "

@@ -225,6 +225,28 @@ def test_a_transaction_that_cannot_see_the_last_holder_is_refused(
         transact(own, fencing(token + 1))
 
 
+@pytest.mark.parametrize("transact", [by_session, by_dbapi])
+@pytest.mark.parametrize(
+    ("collation", "engine"),
+    [("utf8mb4_general_ci", "InnoDB"), ("utf8mb4_bin", "MyISAM"), ("utf8mb4_bin", "Aria")],
+)
+@pytest.mark.parametrize("driver", ["mysql+pymysql"])
+def test_an_unfit_table_is_refused_with_its_repair(
+    url: URL, transact: Transact, collation: str, engine: str
+) -> None:
+    """Release 0.2.0 created the table with the server's defaults."""
+    table = (
+        "CREATE TABLE folkmoot_fences (name VARCHAR(200) PRIMARY KEY, token BIGINT NOT NULL, "
+        f"writes BIGINT NOT NULL) ENGINE={engine} COLLATE={collation}"
+    )
+    by_connection(url, lambda one: one.execute(text(table)))
+    with pytest.raises(folkmoot.UsageError, match="ALTER TABLE") as refused:
+        transact(url, fencing(5))
+    by_connection(url, lambda one: one.execute(text(str(refused.value).partition("run: ")[2])))
+    transact(url, fencing(9))
+    transact(url, fencing(5, "Account"))
+
+
 DJANGO = """
 import sys, pymysql, pytest, folkmoot
 pymysql.install_as_MySQLdb()

@@ -185,31 +185,37 @@ def test_sqlalchemy(kind: str) -> None:
     engine.dispose()
 
 
-def test_a_batch_on_sqlite_can_fence_each_item_in_its_own_savepoint(tmp_path: Path) -> None:
-    """An item's lock covers only its savepoint, so the next holder writes during the batch."""
-    engine = sqlalchemy.create_engine(
-        f"sqlite:///{tmp_path}/db", poolclass=sqlalchemy.NullPool, connect_args={"timeout": 0}
-    )
-
-    def put(connection: Any, value: object) -> None:
-        connection.execute(sqlalchemy.text("INSERT INTO journal VALUES (:value)"), {"value": value})
-
+@pytest.fixture
+def engine(tmp_path: Path) -> Any:
+    engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path}/db", poolclass=sqlalchemy.NullPool)
     with engine.begin() as connection:
         sql.create_table(connection)
-        connection.exec_driver_sql("CREATE TABLE journal (value)")
-    with Session(engine) as batch:
-        for name, token in ("first", 5), ("second", 11):
-            with batch.begin_nested():
-                sql.fence(batch, name, token)
-                put(batch, token)
-            with engine.begin() as next_holder:
-                sql.fence(next_holder, name, token + 1)
-                put(next_holder, token + 1)
-        put(batch, "needs no lock")
-        batch.commit()
-    with engine.connect() as connection:
-        rows = connection.exec_driver_sql("SELECT value FROM journal ORDER BY rowid").scalars()
-        assert rows.all() == [5, 6, 11, 12, "needs no lock"]
+    return engine
+
+
+def assert_savepoints_are_refused(session: Session) -> None:
+    for target in lambda: session, session.connection:
+        sql.fence(target(), "a", 5)
+        with session.begin_nested(), pytest.raises(folkmoot.UsageError, match="savepoint"):
+            sql.fence(target(), "a", 6)
+    sql.fence(session, "a", 5)  # the refused token was not recorded
+
+
+def test_a_fence_in_a_savepoint_is_refused(engine: Any) -> None:
+    with Session(engine) as session:
+        assert_savepoints_are_refused(session)
+    with engine.begin() as connection, connection.begin_nested():  # noqa: SIM117
+        with pytest.raises(folkmoot.UsageError, match="savepoint"):
+            sql.fence(connection, "a", 5)
+
+
+@pytest.mark.parametrize("mode", ["create_savepoint", "conditional_savepoint"])
+def test_a_test_session_may_be_joined_by_a_savepoint(engine: Any, mode: Any) -> None:
+    with engine.begin() as connection:
+        if mode == "conditional_savepoint":
+            connection.begin_nested()
+        with Session(connection, join_transaction_mode=mode) as session:
+            assert_savepoints_are_refused(session)
 
 
 def test_a_session_that_routes_is_fenced_where_it_writes() -> None:

@@ -115,14 +115,27 @@ def test_fence_in_a_flush_hook(engine):
         assert session.scalar(sa.select(Account.balance)) == 5
 
 
-def test_a_filter_is_dropped_by_a_fence_and_kept_after_it(engine):
-    query = sa.select(Account).options(orm.selectinload(Account.cards.and_(Card.id == 2)))
+@pytest.mark.parametrize("load", [orm.selectinload, orm.subqueryload])
+def test_a_fence_that_would_drop_a_filter_is_refused(engine, load):
+    query = sa.select(Account).options(load(Account.cards.and_(Card.id == 2)))
     with orm.Session(engine) as session:
         sql.fence(session, "bank", 1)
         account = session.scalar(query)
+        with pytest.raises(folkmoot.UsageError, match=r"Account\.cards, which would drop"):
+            sql.fence(session, "account", 1)
+        assert [card.id for card in account.cards] == [2]
+        session.expire_all()
+        sql.fence(session, "account", 1)
+
+
+@pytest.mark.parametrize("load", [orm.joinedload, orm.lazyload])
+def test_other_filters_survive_a_fence(engine, load):
+    query = sa.select(Account).options(load(Account.cards.and_(Card.id == 2)))
+    with orm.Session(engine) as session:
+        account = session.scalars(query).unique().one()
         assert [card.id for card in account.cards] == [2]
         sql.fence(session, "account", 1)
-        assert [card.id for card in account.cards] == [1, 2]
+        assert [card.id for card in account.cards] == [2]
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
