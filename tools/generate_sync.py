@@ -147,7 +147,7 @@ QUEUED = {
     *("revoke_lease", "resign", "evict", "break_lock"),
 }
 """The methods that a finalizer may call in the event loop's thread, where they cannot wait."""
-WARNING = {"Map.touch", "Set.touch", "MultiMap.touch", "Schedule.run"}
+WARNING = {"Schedule.run"}
 """The methods that may log a warning from the event loop, which needs their caller's line."""
 AS_DICT = '''
     def as_dict(self) -> MapDict[V]:

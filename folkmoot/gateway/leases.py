@@ -17,7 +17,6 @@ import attrs
 import folkmoot
 from folkmoot.api import detached_grants
 from folkmoot.api.detached_grants import DetachedGrant
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, applied_of, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
@@ -190,10 +189,7 @@ async def named_lease(call: Call, lease_id: str | None) -> folkmoot.Lease | None
 
 def capped(call: Call, ttl_s: float | None, default_s: float) -> float:
     """Return `ttl_s`, or else `default_s`, capped at the gateway's maximum TTL for a grant."""
-    most_s = call.gateway.settings.max_ttl_s
-    if ttl_s and ttl_s > most_s:
-        report_unapplied("grant_ttl", most_s)
-    return min(ttl_s or default_s, most_s)
+    return min(ttl_s or default_s, call.gateway.settings.max_ttl_s)
 
 
 def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) -> Validity:

@@ -22,6 +22,7 @@ import attrs
 
 from folkmoot import UsageError
 from folkmoot.core.client.resource import Fence
+from folkmoot.integrations._django_caches import create_caches
 
 FENCE = "Folkmoot-Fence"
 REVISION = "Folkmoot-Revision"
@@ -139,16 +140,7 @@ def _header(scope: dict[str, Any], name: str) -> str | None:
 def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
     """Make `received()` available in a WSGI application, including its streamed responses.
 
-    Each request runs in a copy of the thread's context. Django keeps its caches there, and so opens
-    new cache connections for every request. To reuse them, create the caches outside that copy:
-
-    ```python
-    fenced = wsgi(get_wsgi_application())
-
-    def application(environ, start_response):
-        caches.all()  # from django.core.cache
-        return fenced(environ, start_response)
-    ```
+    Each request runs in a copy of the thread's context.
 
     Args:
         app: The application.
@@ -161,6 +153,7 @@ def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
         fence, revision = (
             environ.get(f"HTTP_{name.upper().replace('-', '_')}") for name in (FENCE, REVISION)
         )
+        create_caches()
         context, request = copy_context(), _Request(_read(fence, revision))
         context.run(_REQUEST.set, request)
         try:

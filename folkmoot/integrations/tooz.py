@@ -29,7 +29,6 @@ from folkmoot import (
     OperationTimeout,
     UsageError,
 )
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.util.parsing import parse_duration
 from folkmoot.integrations._url import find_url
 
@@ -80,8 +79,11 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._url = f"folkmoot://{parsed_url.netloc}" if parsed_url.netloc else None
         self._me = _text(member_id)
         self._member_id = self._me.encode()
-        for option in sorted(options.keys() - {"timeout", "membership_timeout"}):
-            report_unapplied("tooz_option", option)
+        if unknown := options.keys() - {"timeout", "membership_timeout"}:
+            raise tooz.ToozError(
+                f"the Folkmoot driver has no option {min(unknown)!r}: it takes only timeout and "
+                "membership_timeout"
+            )
         timeout = options.get("timeout", [MEMBERSHIP_S])
         self._membership_s = parse_duration(str(options.get("membership_timeout", timeout)[-1]))
         self._wait_s = min(parse_duration(str(timeout[-1])), CONNECT_S)

@@ -11,6 +11,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.client import observers
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.options import OMITTED
 from folkmoot.primitives.messaging import topic
 from folkmoot.primitives.messaging.topic import Message, TopicItem
 from folkmoot.primitives.watching import watch as _watch
@@ -139,7 +140,7 @@ class Consumer(Reader[topic.Consumer[V], Delivery[V] | Resync[Gap]], Generic[V])
         """The `(resource ID, token)` pair used when you pass `fence=messages` to a write."""
         return self._async.fence
 
-    def acknowledge(self, revision: int, token: int | None = None) -> None:
+    def acknowledge(self, revision: int, token: int = OMITTED) -> None:
         """Acknowledge all messages up to a revision.
 
         Args:

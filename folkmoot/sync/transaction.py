@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from folkmoot.api.transaction import not_a_method
-from folkmoot.core.diagnostics.usage_hints import answers_guesses, record_caller_line
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.lease import async_argument
@@ -84,8 +84,6 @@ class Transaction:
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
             raise not_a_method(operation)
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001
-        if operation.__name__ == "touch":  # it may warn when the transaction commits
-            record_caller_line()
         async_options = {name: async_argument(value) for name, value in options.items()}
         if options.get("owned"):
             self._cluster.session().note_session_state()

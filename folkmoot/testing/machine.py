@@ -22,8 +22,6 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.diagnostics.unapplied import report_unapplied
-from folkmoot.core.diagnostics.usage_hints import caller_line
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.applying.answers import carry, carry_error
@@ -600,7 +598,7 @@ def check_machine(
         AssertionError: The machine violated its contract.
     """
     history = _History(twins(kind, config, previous), operations, Random(seed))
-    _warn_of_ignored_hooks(kind)
+    _check_hooks(kind)
     digest = history.run(steps, seed)
     never = sorted(name for name, fits in history.fitted.items() if not fits)
     assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
@@ -614,13 +612,16 @@ def check_machine(
     return digest
 
 
-def _warn_of_ignored_hooks(kind: type[Machine]) -> None:
+def _check_hooks(kind: type[Machine]) -> None:
     for name, hook in kind.folkmoot_shadowed.items():
         if name not in kind.commands and name not in kind.queries:
             form = f"@property def {name}(self)"
             if not isinstance(hook, property):
                 form = f"def {name}({', '.join(inspect.signature(hook).parameters)})"
-            report_unapplied("hook", caller_line(), kind.__name__, name, form)
+            raise AssertionError(
+                f"servers ignore {kind.__name__}.{name}, because it does not have the form of that "
+                f"hook: define it as `{form}`, or rename it if it is unrelated"
+            )
 
 
 @attrs.define

@@ -6,8 +6,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Self
 
+import attrs
+
 from folkmoot.core.diagnostics.internal_members import internal
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import OperationTimeout, UsageError
 from folkmoot.core.runtime.wakeup import Waiter
@@ -48,14 +49,15 @@ class ConnectionReady:
 class StateChanges:
     """An async iterator over connection state changes, starting when it is entered.
 
-    A slow reader keeps only the newest changes. Iteration ends when the client is closed.
+    A slow reader keeps the newest 256 changes, and the first one counts the others in `missed`.
+    Iteration ends when the client is closed.
     """
 
     def __init__(self, observers: dict[StateChanges, None], is_over: Callable[[], bool]) -> None:
         self._observers = observers
         self._is_over = is_over
         self._was_entered = False
-        self._changes: deque[StateChange] = deque(maxlen=STATES_MAX)
+        self._changes: deque[StateChange] = deque()
         self._waiter: Waiter[None] | None = None
 
     async def __aenter__(self) -> Self:
@@ -89,9 +91,10 @@ class StateChanges:
 
     def add(self, change: StateChange) -> None:
         """Queue a change, and wake the reader."""
-        if len(self._changes) == STATES_MAX:
-            report_unapplied("states", STATES_MAX)
         self._changes.append(change)
+        if len(self._changes) > STATES_MAX:
+            missed = self._changes.popleft().missed + 1
+            self._changes[0] = attrs.evolve(self._changes[0], missed=missed)
         self._wake()
 
     def _wake(self) -> None:

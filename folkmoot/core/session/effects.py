@@ -22,6 +22,8 @@ class StateChange:
     """The affected session's ID, or 0 if there has been no session yet."""
     index: int = 0
     """The log index at which the session ended, or 0 if unknown."""
+    missed: int = 0
+    """The number of changes just before this one that a slow reader of `states()` has missed."""
 
 
 class SessionEffects:

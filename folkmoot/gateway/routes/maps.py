@@ -178,7 +178,9 @@ async def watch_map(
 ) -> EventStream:
     """Stream `resync` (the first page), `set` and `deleted` events."""
     proxy = call.cluster.map(name, codec=codec)
-    watch, to_json = partial(proxy.watch, key=key, prefix=prefix), call.to_json
+    watch, to_json = partial(proxy.watch, key=key), call.to_json
+    if prefix is not None:
+        watch = partial(watch, prefix=prefix)
     change = partial(_key_change, to_json)
 
     async def first_page() -> tuple[Data, int]:
@@ -277,7 +279,7 @@ async def _set(
     if if_match:
         revision = await _if_matching(write, read, if_match)
     else:
-        revision = await write(if_version=0 if if_none_match else None)
+        revision = await (write(if_version=0) if if_none_match else write())
     call.etag = f'"{revision}"'
     return {"revision": revision}
 

@@ -37,13 +37,21 @@ class _Named(BaseModel, extra="forbid", strict=True):
     name: Annotated[str, Field(min_length=1)]
 
 
+class _Versioned(_Named):
+    # Null is refused, because it may come from a failed look-up.
+    if_version: Version = Field(default_factory=int)
+
+    def conditions(self) -> dict[str, Any]:
+        """Return the conditions that the request has, as arguments for the write."""
+        return {"if_version": self.if_version} if "if_version" in self.model_fields_set else {}
+
+
 class _WithValue(_Named):
     value: Any
     codec: CodecName | None = None
 
 
-class _Deletion(_Named):
-    if_version: Version | None = None
+class _Deletion(_Versioned):
     if_value: Any = None
     codec: CodecName | None = None
 
@@ -52,17 +60,16 @@ class _Deletion(_Named):
         given = (
             {"if_value": from_json(self.if_value)} if "if_value" in self.model_fields_set else {}
         )
-        return {"if_version": self.if_version, **given}
+        return super().conditions() | given
 
 
-class MapSet(_WithValue):
+class MapSet(_Versioned, _WithValue):
     """Set a key. The result is its version."""
 
     op: Literal["map.set"]
     key: str
     ttl: Seconds | None = None
     lease: LeaseId | None = None
-    if_version: Version | None = None
 
 
 class MapDelete(_Deletion):
@@ -87,13 +94,12 @@ class MapCheck(_Named):
     if_version: Version
 
 
-class ValueSet(_WithValue):
+class ValueSet(_Versioned, _WithValue):
     """Set a value. The result is its version."""
 
     op: Literal["value.set"]
     ttl: Seconds | None = None
     lease: LeaseId | None = None
-    if_version: Version | None = None
 
 
 class ValueDelete(_Deletion):
@@ -207,18 +213,18 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
     name, codec = write.name, getattr(write, "codec", None)
     value = from_json(getattr(write, "value", None))
     match write:
-        case MapSet(key=key, ttl=ttl, if_version=version):
+        case MapSet(key=key, ttl=ttl):
             set_key = cluster.map(name, codec=codec).set
-            return partial(set_key, key, value, ttl=ttl, if_version=version, lease=lease)
+            return partial(set_key, key, value, ttl=ttl, lease=lease, **write.conditions())
         case MapDelete():
             return partial(cluster.map(name, codec=codec).delete, write.key, **write.conditions())
         case MapDeleteMany():
             return partial(cluster.map(name).delete_many, write.keys)
         case MapCheck():
             return partial(cluster.map(name).check, write.key, if_version=write.if_version)
-        case ValueSet(ttl=ttl, if_version=version):
+        case ValueSet(ttl=ttl):
             set_value = cluster.value(name, codec=codec).set
-            return partial(set_value, value, ttl=ttl, if_version=version, lease=lease)
+            return partial(set_value, value, ttl=ttl, lease=lease, **write.conditions())
         case ValueDelete():
             return partial(cluster.value(name, codec=codec).delete, **write.conditions())
         case CounterAdd():

@@ -149,7 +149,7 @@ class Inbox:
                 self._finished_requests.append(key)
                 self._has_chores.set()
             case _:
-                logger.warning("the channel layer skipped %.80r: publish through the layer", value)
+                logger.warning("the channel layer skipped a message: publish through the layer")
 
     def _earlier_parts(self, id: str) -> bytes:
         return self._parts.pop(id).data if id in self._parts else b""

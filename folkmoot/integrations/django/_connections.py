@@ -8,20 +8,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.core.cache import caches
 from django.db import connections
 from django.db.backends.signals import connection_created
 
 from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
 from folkmoot.core.runtime.backend import running_backend
+from folkmoot.integrations._django_caches import create_caches
 from folkmoot.sync.runtime.thread import is_in_loop
 
 if TYPE_CHECKING:
@@ -58,15 +57,9 @@ class _ConnectionHook(call_hook.CallHook):
             await sync_to_async(lambda: _recycle(filter(_has_failed, _of_this_thread())))()
 
     def job_context(self) -> Context:
-        """Create the cache back ends before the context is copied, so that later jobs reuse them.
-
-        Django keeps them in a context variable, so each job would open its own connections. A back
-        end connects only when it is first used.
-        """
-        if settings.configured and not is_in_loop():
-            for alias in caches:
-                with suppress(Exception):  # a job that uses this cache gets the same error
-                    caches[alias]
+        """Create the cache back ends before the context is copied, so that jobs reuse them."""
+        if not is_in_loop():
+            create_caches()
         return super().job_context()
 
 

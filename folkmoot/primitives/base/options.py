@@ -9,9 +9,8 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import UsageError
-from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, seconds
+from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, integer, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
 
 # Unlike `type[V]`, `TypeForm[V]` (PEP 747) also matches a union or a `Literal`. Each factory has an
@@ -40,18 +39,31 @@ class _Omitted(Enum):
 
 
 OMITTED: Any = _Omitted.OMITTED
-"""The default of a destructive call's argument, to tell omission from an explicit None."""
+"""The default of an argument whose omission differs from an explicit None."""
 
 
 def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | None:
-    """Return a destructive call's filter argument, or None (match everything) if it was omitted.
+    """Return the argument that narrows a call, or None (match everything) if it was omitted.
 
-    An explicit None also matches everything, but causes a warning, because it may be the result of
-    a failed look-up.
+    An explicit None raises UsageError, because it may be the result of a failed look-up.
     """
     if argument is None:
-        report_unapplied("none", proxy, call, effect)
+        raise UsageError(
+            f"{proxy!r}: {call} is refused: check for None first, or omit the argument for a call "
+            f"that {effect}"
+        )
     return None if argument is OMITTED else argument
+
+
+def required_version(if_version: int | None, least: int = 0) -> int:
+    """Validate an `if_version=` that was not omitted. `least` is 0 if the key may be absent."""
+    if if_version is None:
+        absent = "" if least else ", 0 to require that the key is absent"
+        raise UsageError(
+            f"if_version=None would check nothing: pass the version that you read{absent}, or "
+            "omit the argument to write unconditionally"
+        )
+    return integer(if_version, "if_version", least)
 
 
 @runtime_checkable

@@ -9,14 +9,14 @@ The state machine is in `id_generator_machine.py`.
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 import anyio
 
 from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.types import integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
@@ -42,6 +42,11 @@ class IdGenerator(Proxy):
         self._block = integer(block, "block", 1)
         self._left = range(0)
 
+    def __copy__(self) -> Self:
+        copied = super().__copy__()
+        copied._left = range(0)  # noqa: SLF001 - the reserved IDs stay with the original
+        return copied
+
     @cached_property  # anyio binds a lock to the library that runs in the creating thread
     def _fetching(self) -> anyio.Lock:
         return anyio.Lock()
@@ -49,7 +54,7 @@ class IdGenerator(Proxy):
     async def next(self, **options: Unpack[WriteOptions]) -> int:
         """Return the next ID, reserving a new block if necessary.
 
-        `fence` is checked only when a block is reserved, and not for an ID from the cached block.
+        With `fence`, an ID from the cached block costs a round trip too.
 
         Args:
             **options: Write options: `fence` and `timeout`.
@@ -58,15 +63,15 @@ class IdGenerator(Proxy):
             UsageError: It was called in a transaction.
         """
         self._client.check_alone(f"next() of {self!r}")
-        if not self._left:
-            await self._fetch(options)
-        elif options and options.get("fence") is not None:
-            report_unapplied("id_fence", self.name)
+        is_checked = not self._left and await self._fetch(options)
         first, self._left = self._left[0], self._left[1:]
+        if not is_checked and options.get("fence") is not None:
+            with self._client.transactions.allowing_writes():
+                await self._client.directory.command(REQUIRE, **options)
         return first
 
-    async def _fetch(self, options: WriteOptions) -> None:
-        """Reserve a new block, unless another task has done so in the meantime.
+    async def _fetch(self, options: WriteOptions) -> bool:
+        """Reserve a new block and return True, unless another task has done so in the meantime.
 
         Only one task fetches at a time. Otherwise IDs from a later block could be returned first.
         """
@@ -74,9 +79,11 @@ class IdGenerator(Proxy):
         with budget.limit(f"{self!r}: timed out while another call reserved IDs", self._client):
             await self._fetching.acquire()
         try:
-            if not self._left:
-                rest: WriteOptions = {**options, "timeout": budget.seconds()}
-                self._left = await self.block(self._block, **rest)
+            if self._left:
+                return False
+            rest: WriteOptions = {**options, "timeout": budget.seconds()}
+            self._left = await self.block(self._block, **rest)
+            return True
         finally:
             self._fetching.release()
 

@@ -102,8 +102,7 @@ class Set(Mapped[bytes], Watchable):
 
         Args:
             element: The element.
-            ttl: Seconds until the element expires. `None` means never. Omitting both this and
-                `expires_at` means the same, but logs a warning.
+            ttl: Seconds until the element expires. `None` means never. Pass this or `expires_at`.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
@@ -180,7 +179,7 @@ class Set(Mapped[bytes], Watchable):
     def watch(
         self,
         *,
-        prefix: str | None = None,
+        prefix: str = OMITTED,
         initial: bool = False,
         buffer: int | None = None,
         follow: bool = False,

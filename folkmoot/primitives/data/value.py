@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
@@ -55,7 +55,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         *,
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
-        if_version: int | None = None,
+        if_version: int = OMITTED,
         owned: bool = False,
         lease: Lease | None = None,
         **options: Unpack[WriteOptions],
@@ -144,7 +144,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
-        keep_unknown: bool = False,
+        keep_unknown: bool = OMITTED,
     ) -> V | None:
         """Update the value with a function, retrying on conflict. See `Map.modify()`.
 
@@ -155,7 +155,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
-            keep_unknown: Preserve stored fields that the value's class does not declare.
+            keep_unknown: `False` drops the stored fields that the value's class does not declare.
 
         Returns:
             The new value, or `None` if it was deleted.
@@ -177,7 +177,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
     async def delete(
         self,
         *,
-        if_version: int | None = None,
+        if_version: int = OMITTED,
         if_value: V | _Unset = _UNSET,
         **options: Unpack[WriteOptions],
     ) -> bool:

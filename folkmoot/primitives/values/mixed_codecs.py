@@ -34,6 +34,7 @@ class Functions(NamedTuple):
     decode: Callable[[bytes], Any]
     essence: Callable[[bytes], bytes]
     merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
+    """Adds a stored value's undeclared fields to new data, or else returns that same object."""
 
 
 def is_ambiguous(data: bytes) -> bool:
@@ -110,7 +111,7 @@ def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
     def decode(data: bytes) -> object:
         if is_ambiguous(data):
             raise ValueError(
-                f"the value is {data.decode()} in the recorded codec, json, but {data[0]} in "
+                "the value is 0 to 9 in the recorded codec, json, but 48 to 57 in "
                 "msgpack; omit codec= to read it as JSON, or remove the record with "
                 "cluster.set_codec(name, None) to read it as msgpack"
             )
@@ -130,12 +131,16 @@ def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
 def _merger(json: Functions, msgpack: Functions) -> Callable[[bytes, bytes], bytes]:
     """Return a function that copies a stored value's undeclared fields into a new value.
 
-    The result is in the stored value's codec, because the other codec may be unable to encode those
-    fields.
+    If there are any, the result is in the stored value's codec, because the other codec may be
+    unable to encode them.
     """
 
     def merge(stored: bytes, data: bytes) -> bytes:
         old, new = (msgpack if is_msgpack(one) else json for one in (stored, data))
+        if old is not new:
+            known = old.encode(old.decode(stored))
+            if old.merge(stored, known) is known:
+                return data
         merged = old.merge(stored, data if old is new else old.encode(new.decode(data)))
         return unambiguous(merged) if old is msgpack else merged
 

@@ -20,13 +20,14 @@ Types that plain data lacks are stored as follows:
     enums                                                       values if plain, otherwise names
     numeric dict keys                                           strings
 
-In a field with no declared type, or in a union with `str`, such a value is read back as the stored
-string or list.
+In a field with no declared type, or in a union with `str`, such a value would be read back as the
+stored string or list, so it is rejected.
 """
 
 from __future__ import annotations
 
 import json
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence, Set
 from datetime import time, timedelta
 from decimal import Decimal
@@ -44,6 +45,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS
 from folkmoot.core.types import plain_scalar
 from folkmoot.primitives.values.interruption import SafeThread, uninterrupted
+from folkmoot.primitives.values.typed_errors import WrongType, problems_of
 from folkmoot.primitives.values.typed_fields import (
     ABSENT,
     Fields,
@@ -63,6 +65,7 @@ from folkmoot.primitives.values.typed_models import (
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
 _CONSTRUCTOR_HINT = ", as the class changes it each time it is made: do that before, in a function"
+_LOST_ZONE = "the time would lose its zone: keep the zone's name in another field"
 _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
 
@@ -119,8 +122,8 @@ class Structure:
         """Return the value that plain data describes. Raises ValueError saying what is wrong."""
         try:
             return self._converter.structure(data, self._kind)
-        except cattrs.BaseValidationError as error:
-            raise ValueError("; ".join(cattrs.transform_error(error))) from error
+        except Exception as error:
+            raise ValueError(problems_of(error, self._kind)) from error
 
     def essence(self, data: object) -> object:
         """Return a canonical form of `data` for comparisons.
@@ -137,7 +140,7 @@ class Structure:
         """Raise TypeError unless decoding `data` reproduces `value`."""
         try:
             back = self.put_together(data)
-        except Exception as error:
+        except ValueError as error:
             raise TypeError(f"it could not be read back: {error}") from error
         loss = self._loss(value, back)
         if loss:
@@ -154,27 +157,16 @@ class Structure:
             return self._loss_of_model(value, back)
         if isinstance(value, Mapping) and isinstance(back, Mapping):
             return self._loss_of_items(value, back)
-        if _is_collection(value) and _is_collection(back):
+        if _are_alike_collections(value, back):
             return self._loss_of_elements(value, back)
         if kind is type(back):
             return self._loss_of_fields(value, back) if has_fields(kind) else _change(value, back)
-        if has_fields(kind):
-            # Without a declared type, an object is expected to be read back as a dict.
-            is_kept = type(back) is dict
-        else:
-            is_plain, plain = kind in _LEAVES or type(back) in _LEAVES, self._converter.unstructure
-            is_kept = value == back or (is_plain and plain(value) == plain(back))
-        if is_kept:
-            return ""
-        return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
+        return "" if not has_fields(kind) and value == back else _other_type(value, back)
 
     def _loss_of_model(self, value: object, back: object) -> str:
-        # Without a declared type, the model was read back as a dict.
-        if type(back) is dict:
-            back = self._converter.structure(back, type(value))
         # Allow subclasses: a generic model `Box(...)` can be read back as its subclass `Box[int]`.
         if not isinstance(back, type(value)):
-            return f": {type(value).__qualname__} would come back as {type(back).__qualname__}"
+            return _other_type(value, back)
         found = model_items(back)
         for name, item in model_items(value).items():
             if loss := self._loss(item, found.get(name, ABSENT)):
@@ -189,21 +181,24 @@ class Structure:
         return ""
 
     def _loss_of_items(self, value: Mapping[Any, Any], back: Mapping[Any, Any]) -> str:
-        plain = self._converter.unstructure
-        # Keys without a declared type are read back as strings, so compare their plain forms.
-        if not value.keys() <= back.keys():
-            value, back = ({plain(key): one[key] for key in one} for one in (value, back))
+        if len(back) > len(value):
+            return f": of {len(value)} items, {len(back)} would come back"
         for key, item in value.items():
             if key not in back:
-                return f": key {key!r} would come back as another, or not at all"
+                return (
+                    f": a key of type {type(key).__qualname__} would come back as another, or not "
+                    "at all: declare the type of the keys, or use strings"
+                )
             if loss := self._loss(item, back[key]):
                 return f"[{key!r}]{loss}"
+        if isinstance(value, OrderedDict) and isinstance(back, OrderedDict) and [*value] != [*back]:
+            return ": its keys would come back in another order: use MessagePack, or a list"
         return ""
 
     def _loss_of_elements(self, value: Any, back: Any) -> str:
         if len(value) != len(back):
             return f": of {len(value)} elements, {len(back)} would come back"
-        if isinstance(value, Set) or isinstance(back, Set):
+        if isinstance(value, Set):
             if value == back:
                 return ""
             plain = self._converter.unstructure
@@ -255,22 +250,36 @@ class Structure:
         return "", kind
 
 
-def _change(value: object, back: object) -> str:
-    """Describe how a scalar changed in a round trip, or return "" if it did not.
+def _other_type(value: object, back: object) -> str:
+    return (
+        f": {type(value).__qualname__} would come back as {type(back).__qualname__}: declare its "
+        "type, or convert the value"
+    )
 
-    The string forms are compared too, because NaN, and a datetime in an hour that daylight saving
-    repeats, do not equal their own decoded copies.
-    """
-    # Check secrets first, because they all have the same masked string form.
+
+def _change(value: Any, back: Any) -> str:
+    """Describe how a scalar changed in a round trip, or return "" if it did not."""
     if hasattr(value, "get_secret_value") and value != back:
         return ": the secret would be stored masked; add a field serializer that reveals it"
-    if value == back or str(value) == str(back):
+    if isinstance(value, time) and value.tzinfo is not None and back.tzinfo is None:
+        return f": {_LOST_ZONE}"  # the two are equal if the zone's offset depends on the date
+    # Comparing these says nothing: NaN, an hour that daylight saving repeats, and objects without
+    # `__eq__` do not equal their own copies.
+    has_no_equal = value != value or hasattr(value, "fold") or _is_unique(value)
+    if value == back or (has_no_equal and str(value) == str(back)):
         return ""
-    return f": {value!r:.60} would come back as {back!r:.60}{_CONSTRUCTOR_HINT}"
+    return f": this {type(value).__qualname__} would come back as another{_CONSTRUCTOR_HINT}"
 
 
-def _is_collection(value: object) -> bool:
-    return isinstance(value, Sequence | Set) and not isinstance(value, str | bytes | bytearray)
+def _is_unique(value: object) -> bool:
+    return type(value).__eq__ is object.__eq__
+
+
+def _are_alike_collections(value: object, back: object) -> bool:
+    """Return whether two collections are of one kind. Lists and tuples stand for each other."""
+    if isinstance(value, Sequence) and type(value) is type(back):
+        return not isinstance(value, str | bytes | bytearray)
+    return any(isinstance(value, kind) and isinstance(back, kind) for kind in (Set, list | tuple))
 
 
 def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fields]:
@@ -383,7 +392,7 @@ def _need_containers(converter: cattrs.Converter) -> None:
         def hook(data: object, _: object) -> object:
             if not isinstance(data, container):
                 there, needed = _NAMES.get(type(data), "something else"), _NAMES[container]
-                raise TypeError(f"the whole value is {there}, and {needed} is needed")
+                raise WrongType(f"the whole value is {there}, and {needed} is needed")
             return structure(data, kind)
 
         return hook
@@ -446,7 +455,7 @@ def _need(kind: type, value: object) -> None:
     if type(value) is kind or (kind is float and type(value) is int):
         return
     if kind in _PLAIN or not isinstance(value, kind):
-        raise TypeError(f"{kind.__qualname__} is needed, not {type(value).__qualname__}")
+        raise WrongType(f"{kind.__qualname__} is needed, not {type(value).__qualname__}")
 
 
 def _from_text(value: Any, kind: Any) -> Any:
@@ -456,14 +465,14 @@ def _from_text(value: Any, kind: Any) -> Any:
 
 def _time_as_text(value: time) -> str:
     if value.tzinfo is not None and value.utcoffset() is None:
-        raise ValueError(f"{value!r} would lose its zone: keep the zone's name in another field")
+        raise ValueError(_LOST_ZONE)
     return value.isoformat()
 
 
 def _to_seconds(value: timedelta) -> float:
     seconds = value.total_seconds()
     if timedelta(seconds=seconds) != value:
-        raise ValueError(f"{value!r} is so long that it cannot be told to the microsecond")
+        raise ValueError("the timedelta is so long that it cannot be told to the microsecond")
     return seconds
 
 

@@ -1,4 +1,4 @@
-"""The three-way merge behind `modify(keep_unknown=True)`, on plain data.
+"""The three-way merge with which `modify()` keeps unknown fields, on plain data.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -6,22 +6,76 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from copy import deepcopy
 from typing import Any
 
 
 def restore_unknown(stored: Any, new: Any, rewrite: Callable[[Any], Any]) -> Any:
     """Return `new` with the fields of `stored` that the caller's type does not declare.
 
-    `rewrite` converts data to that type and back, which drops exactly those fields. It also
-    renames the keys of its argument that a field reads by an alias, so those count as known.
+    `rewrite` converts data to that type and back, which drops those fields. It also renames the
+    keys of its argument that a field reads by an alias, so those count as known.
 
-    Raises ValueError if the fields have no unambiguous place in `new`.
+    Returns `new` itself if there are none. Raises ValueError if they have no unambiguous place.
     """
-    merged = _merge(stored, rewrite(stored), new, "$")
-    if merged != new and _canonical(rewrite(merged)) != _canonical(rewrite(new)):
+    known = rewrite(stored)
+    names = {name for _, name in _dropped(stored, known)}
+    # A validator may read a key and store it under another name, or not at all. The class knows
+    # such a key, and restoring it could undo the caller's change.
+    if names and _is_read(names, stored, known, rewrite):
+        read = {name for name in names if _is_read({name}, stored, known, rewrite)}
+        for holder, name in [*_dropped(stored, known)]:
+            if name in read:
+                del holder[name]
+        names -= read
+    if not names:
+        return new
+    merged = _merge(stored, known, new, "$")
+    if not _reads_alike(new, merged, rewrite):
         raise ValueError("they would change the new value")
     return merged
+
+
+def _dropped(stored: Any, known: Any) -> Iterator[tuple[dict[Any, Any], Any]]:
+    """Yield each key of `stored`, at any depth, that `known` lacks, with the dict that has it."""
+    if type(stored) is type(known) is dict:
+        for key, item in stored.items():
+            if key in known:
+                yield from _dropped(item, known[key])
+            else:
+                yield stored, key
+    elif type(stored) is type(known) is list:
+        for pair in zip(stored, known, strict=False):
+            yield from _dropped(*pair)
+
+
+def _is_read(names: set[Any], stored: Any, known: Any, rewrite: Callable[[Any], Any]) -> bool:
+    """Return whether decoding notices if the dropped keys with these names get other values."""
+    changed = deepcopy(stored)
+    for holder, name in [*_dropped(changed, known)]:
+        if name in names:
+            holder[name] = None if holder[name] else "?"
+    return not _reads_alike(stored, changed, rewrite)
+
+
+def _reads_alike(data: Any, other: Any, rewrite: Callable[[Any], Any]) -> bool:
+    """Return whether `other` decodes to the same value as `data`."""
+    try:
+        found = rewrite(other)
+    except Exception:  # noqa: BLE001 - it comes from the caller's class
+        return False
+    first = rewrite(data)
+    return _canonical(found) == _canonical(first) or _agrees(found, first, rewrite(data))
+
+
+def _agrees(found: Any, first: Any, second: Any) -> bool:
+    """Compare `found` with `first`, except where `second` differs too, as a timestamp may."""
+    if type(found) is type(first) is type(second) is dict and found.keys() == first.keys():
+        return all(_agrees(found[key], first[key], second.get(key)) for key in first)
+    if type(found) is type(first) is type(second) is list and len(found) == len(first):
+        return all(map(_agrees, found, first, second))
+    return _canonical(found) == _canonical(first) or _canonical(first) != _canonical(second)
 
 
 def _merge(stored: Any, known: Any, new: Any, path: str) -> Any:
@@ -75,9 +129,7 @@ def _corresponds(stored: Any, known: Any) -> bool:
 
 
 def _has_unknown(stored: Any, known: Any) -> bool:
-    if type(stored) is type(known) is dict:
-        return any(key not in known or _has_unknown(stored[key], known[key]) for key in stored)
-    return type(stored) is type(known) is list and any(map(_has_unknown, stored, known))
+    return any(_dropped(stored, known))
 
 
 def _canonical(data: Any) -> str:

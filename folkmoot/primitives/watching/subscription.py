@@ -106,6 +106,8 @@ class Subscription(Reader[Raw, M | Gap]):
         Messages that the topic dropped before that page are not reported as a gap.
         """
         self._restarts = 0
+        self._topic_id = 0
+        """The ID of the topic that the latest message came from, or 0 before the first one."""
         self.opening = self._opening
 
     @property
@@ -151,6 +153,7 @@ class Subscription(Reader[Raw, M | Gap]):
         )
 
     def _connect(self) -> SubscribeRequest:
+        self._topic_id = 0
         return _MessagesRequest(self._resource, self)
 
     def _pop(self) -> M | Gap:
@@ -213,6 +216,13 @@ class Subscription(Reader[Raw, M | Gap]):
         )
         if restarts != self._restarts:
             return
+        topic_id = self._resource.target.id
+        if topic_id and self._topic_id not in (0, topic_id):
+            # The topic was deleted while there was no session, perhaps with unread messages. The
+            # ID of its successor is the revision that created it.
+            floor = max(floor, topic_id - 1)
+        if page or self._topic_id:
+            self._topic_id = topic_id
         # The topic retains only messages after `floor`. If that is beyond the missed range, ignore
         # the page: delivering it would skip older messages that are in the buffer.
         if floor <= upto:
@@ -249,6 +259,8 @@ class Subscription(Reader[Raw, M | Gap]):
         if self._open_offer is not None:
             self._remove_taken(self._open_offer.count_taken())
         self._latest = raw[0]
+        # Leave the ID of a deleted topic for `_catch_up` to notice.
+        self._topic_id = self._topic_id or self._resource.target.id
         size_bytes = self._size_bytes + len(raw[2]) + self._overhead_bytes
         is_full = len(self._buffer) >= self._buffer_max or size_bytes > self._bytes_max
         if is_full or self._dropped_upto:

@@ -214,7 +214,6 @@ def test_a_thread_cannot_wait_for_its_own_lock(monkeypatch):
         driver.stop()
 
 
-def test_an_unknown_option_is_logged(caplog):
-    coordination.get_coordinator("folkmoot://127.0.0.1:1?timeout=5&lock_timeout=9", b"me")
-    [message] = caplog.messages
-    assert "ignores 'lock_timeout'" in message
+def test_an_unknown_option_is_refused():
+    with pytest.raises(coordination.ToozError, match="no option 'lock_timeout'"):
+        coordination.get_coordinator("folkmoot://127.0.0.1:1?timeout=5&lock_timeout=9", b"me")

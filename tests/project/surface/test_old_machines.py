@@ -77,7 +77,8 @@ def test_attributes_and_helpers_are_not_hooks():
 
     assert Old.settings == ("a", "b")
     assert add("memory://", Old, delete=True) == 7
-    check_machine(Old, lambda *_: [("add", [1])], steps=200)
+    with pytest.raises(AssertionError, match="rename it if it is unrelated"):
+        check_machine(Old, lambda *_: [("add", [1])], steps=200)
 
 
 def test_action_that_is_no_right_is_ignored_with_a_warning(caplog):

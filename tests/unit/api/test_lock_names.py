@@ -13,8 +13,6 @@ CASES = [
     ("bill", "{order.id}", "bill/7"),
     ("bill", "{region}-{order.id:03}", "bill/eu-007"),
     ("bill", lambda order, region="eu": order.id, "bill/7"),
-    ("bill-{order}", None, "bill-{order}"),
-    ("{region}", "{region}", "{region}/eu"),
 ]
 
 
@@ -65,12 +63,12 @@ def test_a_wrong_key_is_refused_when_decorating(cluster, key):
 @pytest.mark.parametrize("value", [object(), (1, object()), {"a", "b"}])
 def test_a_key_that_differs_between_processes_is_refused(cluster, key, value):
     visit = cluster.exclusive("user", key=key)(lambda user: None)
-    with pytest.raises(folkmoot.UsageError, match="differs between processes"):
+    with pytest.raises(folkmoot.UsageError, match="can differ between equal values"):
         visit(value)
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
-@pytest.mark.parametrize(("name", "key"), [("bill", "{order.id}"), ("bill/{other}", None)])
+@pytest.mark.parametrize(("name", "key"), [("bill", "{order.id}"), ("bill", None)])
 def test_an_annotation_may_name_a_class_that_is_not_defined_yet(cluster, name, key):
     @cluster.exclusive(name, key=key)
     def bill(order: Undefined):  # noqa: F821

@@ -34,6 +34,20 @@ async def test_delete_if_value(api, path):
     assert problem(await api.do(equal)) == FAILED
 
 
+@pytest.mark.parametrize(
+    "write",
+    [
+        {"op": "map.set", "key": "a", "value": 2},
+        {"op": "map.delete", "key": "a"},
+        {"op": "value.set", "value": 2},
+        {"op": "value.delete"},
+    ],
+)
+async def test_a_null_version_in_a_transaction_is_refused(api, write):
+    refused = await api.do("POST transactions", [write | {"name": "r", "if_version": None}])
+    assert problem(refused) == (400, "usage")
+
+
 async def test_transactions(api):
     m = api.cluster.map("m")
     await m.set_many({"a": 1, "b": 2, "c": 3})

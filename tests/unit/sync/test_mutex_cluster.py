@@ -80,7 +80,7 @@ def test_a_transaction_releases_it_only_if_it_commits(cluster, name, commits):
     with mutex as grant:
         with suppress(folkmoot.ConditionFailed), cluster.transaction() as t:
             t.do(grant.release)
-            t.do(values.set, "k", 1, if_version=None if commits else 99)
+            t.do(values.set, "k", 1, if_version=0 if commits else 99)
         assert values.contains("k") is commits
         assert grant.held is not commits
         assert (cluster.lock(name).describe().holder is None) is commits

@@ -371,7 +371,7 @@ class TransactionRunner(TransactionDryRun):
         untils = {} if plain else self._untils(operations)
         for position, operation in enumerate(operations):
             context.move_to(context.index + 1)
-            context.until = untils.get(position, 0)
+            context.folkmoot_until = untils.get(position, 0)
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
@@ -400,7 +400,7 @@ class TransactionRunner(TransactionDryRun):
             answers.size_bytes += size_bytes
             if reference != DIRECTORY:
                 done[context.resource] = name
-        context.until = 0
+        context.folkmoot_until = 0
         return answers
 
     def _untils(self, operations: Sequence[list[Any]]) -> dict[int, int]:

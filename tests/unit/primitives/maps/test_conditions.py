@@ -1,6 +1,7 @@
 """Conditional deletes and touches, `delete_many`, and expiries on `modify` and `add`."""
 
 from datetime import UTC, datetime
+from functools import partial
 
 import anyio
 import pytest
@@ -25,7 +26,7 @@ async def test_touch_and_delete_honour_if_value_and_if_version(cluster, kind):
     assert await m.touch("k", 60, if_value=REORDERED) == m.revision > version
     entry = await m.entry("k")
     assert (entry.version, round(entry.ttl, -1)) == (version, 60)
-    assert await m.touch("k", if_version=version)
+    assert await m.touch("k", None, if_version=version)
     assert (await m.entry("k")).ttl is None
     with pytest.raises(folkmoot.ConditionFailed):
         await m.touch("k", 60, if_version=version + 1)
@@ -71,7 +72,7 @@ async def test_conditional_and_bulk_writes_work_in_transactions(cluster):
             t.do(m.delete_many, ["a"])
             t.do(operation, "a", if_value=VALUE)
 
-    for operation in (m.delete, m.touch):
+    for operation in (m.delete, partial(m.touch, ttl=None)):
         with pytest.raises(folkmoot.NotDone):
             await delete_twice(operation)
         assert await m.keys() == ["a"]

@@ -118,8 +118,9 @@ async def test_a_key_that_awaits_removal_is_absent(simulation, cluster):
         patch.setattr(entry_frame, "DUE_MAX", 0)
         version = await codes.set_many(dict.fromkeys("abcd", 1), expires_at=0)
         assert await codes.size() == 4
-        for call in (codes.get, codes.entry, codes.contains, codes.pop, codes.touch, codes.delete):
+        for call in (codes.get, codes.entry, codes.contains, codes.pop, codes.delete):
             assert not await call("a")
+        assert not await codes.touch("a", None)
         assert await codes.get_many(["a"]) == {}
         assert await codes.replace("a", 2) is None
         with pytest.raises(folkmoot.ConditionFailed):

@@ -26,7 +26,7 @@ class Blob:
 async def test_first_read_follows_and_explicit_codec_wins(app, other):
     await app.map("m", codec="json").set("a", 4)
     assert await other.map("m").get("a") == 4
-    with pytest.raises(folkmoot.DecodeError, match="4 in the recorded codec, json, but 52"):
+    with pytest.raises(folkmoot.DecodeError, match="9 in the recorded codec, json, but 48"):
         await other.map("m", codec="msgpack").get("a")
     await other.map("m", codec="msgpack").set("b", 1)
     assert await stored(app, "m") == {"a": b"4", "b": b"\x01"}

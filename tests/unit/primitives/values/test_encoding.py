@@ -378,10 +378,6 @@ def test_a_value_that_would_not_read_back_equal_is_refused(
     ("kind", "value", "back"),
     [
         (list[int], (1, 2), [1, 2]),
-        (set[int], [2, 1], {1, 2}),
-        (str, Color.RED, "red"),
-        (Any, {"a": {ID}, "b": (Name("n"),)}, {"a": [str(ID)], "b": [{"name": "n"}]}),
-        (Any, {ID: Level.LOW}, {str(ID): 1}),
         (
             datetime,  # in the repeated hour, which equals no time of another zone
             datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin")),
@@ -395,6 +391,17 @@ def test_another_form_that_loses_nothing_is_taken(
     job = dataclasses.make_dataclass("Job", [("part", kind)])
     typed = values(job, codec)
     assert typed.decode("k", typed.encode("k", job(value))) == job(back)
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [(set[int], [2, 1]), (str, Color.RED), (Any, {ID}), (Any, Name("n")), (Any, {ID: Level.LOW})],
+)
+def test_another_form_that_is_not_equal_is_refused(kind: Any, value: Any, codec: str) -> None:
+    job = dataclasses.make_dataclass("Job", [("part", kind)])
+    with pytest.raises(UsageError, match="would come back as"):
+        values(job, codec).encode("k", job(value))
 
 
 T = TypeVar("T")
@@ -465,9 +472,9 @@ def test_a_codec_of_ones_own() -> None:
     codec = values(codec=Upper())
     assert codec.name == "Upper"
     assert codec.decode("k", codec.encode("k", "x")) == "X"
-    with pytest.raises(UsageError, match=r"codec Upper cannot encode this int: .*upper"):
+    with pytest.raises(UsageError, match=r"codec Upper cannot encode this int: .*AttributeError"):
         codec.encode("k", 5)
-    with pytest.raises(DecodeError, match="1 bytes cannot be decoded with codec Upper: 'ascii'"):
+    with pytest.raises(DecodeError, match=r"with codec Upper: .*UnicodeDecodeError"):
         codec.decode("k", b"\xff")
 
     class Text(Upper):
@@ -519,7 +526,7 @@ class Comment:
 def test_a_value_that_its_class_changes_at_each_read_is_refused() -> None:
     values = Values[Any](Comment, bytes_max=lambda: 100)
     assert values.decode("k", values.encode("k", Comment("a"))) == Comment("a")
-    with pytest.raises(UsageError, match=r"text: 'a&amp;b' would come back as 'a&amp;amp;b'"):
+    with pytest.raises(UsageError, match=r"text: this str would come back as another"):
         values.encode("k", Comment("a&b"))
 
 

@@ -89,13 +89,13 @@ async def test_other_collections_accept_enum_keys(app, other):
 async def test_a_first_write_says_that_its_codec_is_assumed(app, other):
     await app.map("m", codec="json").set("a", 1)
     with pytest.raises(UsageError, match=r'assumed.*codec="json"'):
-        await other.map("m").set("a", {1: 2})
+        await other.map("m").set("a", 1 << 64)
 
 
 @two_clients
 async def test_json_rejects_mixed_dict_keys_clearly(app, other):
     for value in ({Key.A: 1, Key.B: 2}, {"a": 1, 2: 2}):
-        with pytest.raises(UsageError, match="all strings or all numbers"):
+        with pytest.raises(UsageError, match="keys must be strings"):
             await app.map("m", codec="json").set("a", value)
 
 

@@ -108,7 +108,7 @@ def test_round_trip(kind, value, codec):
         (Dog, Puppy(), "Puppy would come back as Dog"),
         (Dog, {}, "Dog is needed"),
         (Box[SecretStr], Box[SecretStr](item="password"), "masked"),
-        (Any, Box[SecretStr](item="password"), "masked"),
+        (Any, Box[SecretStr](item="password"), "would come back as dict"),
         (Box[int], Box[int].model_construct(item="x"), "read back"),
         (int, np.True_, "int is needed"),
         (None, np.datetime64(1, "ns"), "datetime64"),
@@ -164,15 +164,15 @@ def test_keys_and_counts(cluster, key, two):
     assert len(cluster.id_generator("ids").block(np.uint8(255))) == 255
 
 
-def test_modify_keeps_unknown_fields_only_on_request(cluster):
+def test_modify_drops_unknown_fields_only_on_request(cluster):
     old = make_dataclass("Old", [("visits", int)])
     for open_resource, name, key in (cluster.map, "m", ["k"]), (cluster.value, "v", []):
         raw, typed = open_resource(name), open_resource(name, old)
         typed.modify(*key, lambda _: old(0), keep_unknown=True)
         raw.set(*key, {"visits": 1, "credit": 50})
-        typed.modify(*key, lambda user: old(user.visits + 1), keep_unknown=True)
+        typed.modify(*key, lambda user: old(user.visits + 1))
         assert raw.get(*key) == {"visits": 2, "credit": 50}
-        typed.modify(*key, lambda user: user)
+        typed.modify(*key, lambda user: user, keep_unknown=False)
         assert raw.get(*key) == {"visits": 2}
 
 
