@@ -19,7 +19,7 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 # A program, words of its error, an x that is accepted, and an x that is refused.
 # fmt: off
 CASES = [
-    ("await c.queue('q').discard(*x)", "omit the argument", [], [None]),
+    ("await c.queue('q').discard(*x)", "all dead letters", [], [None]),
     ("await c.election('e').resign(*x)", "omit the argument", [], [None]),
     ("await c.lock('l').break_lock(**x)", "omit the argument", {}, {"token": None}),
     ("async with c.topic('t').cursor('c') as r: await r.acknowledge(0, *x)", "omit", [], [None]),

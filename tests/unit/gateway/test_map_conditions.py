@@ -45,7 +45,7 @@ async def test_delete_if_value(api, path):
 )
 async def test_a_null_version_in_a_transaction_is_refused(api, write):
     refused = await api.do("POST transactions", [write | {"name": "r", "if_version": None}])
-    assert problem(refused) == (400, "usage")
+    assert problem(refused) == (400, "usage", "no")
 
 
 async def test_transactions(api):
