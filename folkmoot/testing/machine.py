@@ -371,6 +371,25 @@ class MachineHarness:
     folkmoot_until = 0
     """Always 0: the harness applies each command by itself."""
 
+    folkmoot_level = PROGRAM_LEVEL
+    """The newest feature level."""
+
+    @property
+    def folkmoot_is_dry_run(self) -> bool:
+        """Whether the command is only being tried."""
+        return self._is_trying
+
+    def folkmoot_override(self, *names: str) -> None:
+        """Do nothing: the harness's calls carry no arguments.
+
+        Args:
+            *names: The settings that an operator has just set.
+        """
+
+    def folkmoot_end_overrides(self) -> dict[str, Any]:
+        """Return the configuration that the machine was created with."""
+        return dict(self._config)
+
     def folkmoot_was_released(self, session: int) -> bool:
         """Return `False`: the harness treats the end of every session as the loss of a holder.
 

@@ -3,21 +3,31 @@
 Pure: no I/O, no clock, no randomness.
 
     commands   folkmoot_configure({name: value, or nil for the default}) -> all settings
+               folkmoot_reset_settings() -> all settings
     queries    folkmoot_get_settings() -> all settings
 
-The command enters the log only once every server's release supports it
-(core/replica/membership/machine_versions.py). Until a resource is configured, its behavior and
-snapshot format are those of earlier releases.
+The first overrides the arguments of proxies (core/state/resources/arguments.py), and the second
+undoes that. Until a resource is configured, its snapshot has no settings.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any
 
 from folkmoot.core.errors import BadCommand, ConfigError
+from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract.signature import Count
-from folkmoot.core.state.machine import Context, Machine, QueryContext, command, operates, query
+from folkmoot.core.state.machine import (
+    Context,
+    Machine,
+    QueryContext,
+    command,
+    is_built_in,
+    needs_level,
+    operates,
+    query,
+)
 
 Changes = Mapping[str, Any]
 CHANGES_MAX = 16
@@ -38,6 +48,8 @@ class ConfigurableMachine(Machine):
         # mixin's explicitly.
         cls.commands = {**ConfigurableMachine.commands, **cls.commands}
         cls.queries = {**ConfigurableMachine.queries, **cls.queries}
+        if not is_built_in(cls):  # the arguments of a custom machine apply only at its creation
+            del cls.commands[ConfigurableMachine.folkmoot_reset_settings.__name__]
         super().__init_subclass__()
 
     @command
@@ -45,12 +57,24 @@ class ConfigurableMachine(Machine):
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:
-        """Apply the changes and return all settings, which then last until the resource is
-        deleted.
-        """
+        """Apply the changes and return all settings. Arguments can no longer change them."""
         if changes:
             self.folkmoot_reconfigure(context, changes)
+            context.folkmoot_override(*self.folkmoot_overridden_by(changes))
             self.folkmoot_is_configured = True
+        return self.folkmoot_config()
+
+    @command
+    @operates
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_reset_settings(self, context: Context) -> dict[str, int]:
+        """Return to the settings that the arguments ask for, and return them."""
+        context.accept()
+        if self.folkmoot_was_configured:
+            config = type(self)(context.folkmoot_end_overrides()).folkmoot_config()
+            self.folkmoot_impose(context, config)
+            self.folkmoot_bind(context, config)
+            self.folkmoot_is_configured = self.folkmoot_is_pinned = False
         return self.folkmoot_config()
 
     @query
@@ -59,8 +83,20 @@ class ConfigurableMachine(Machine):
         return self.folkmoot_config()
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
-        """Validate the changes, accept the command, and adapt the state to them."""
+        """Validate the changes, accept the command, and pass the result to `folkmoot_impose`."""
         raise NotImplementedError(f"{type(self).__name__}.folkmoot_reconfigure")
+
+    def folkmoot_impose(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Load an operator's settings, which also apply to the present holders and waiters."""
+        self.folkmoot_load_config(config)
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Use other settings for the following commands."""
+        self.folkmoot_impose(context, config)
+
+    def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
+        """Return the settings that arguments may no longer change after these changes."""
+        return changes
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Load settings that `folkmoot_config` returned, without changing the resource's data."""

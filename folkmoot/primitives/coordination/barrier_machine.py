@@ -17,12 +17,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
-from folkmoot.core.errors import BarrierBroken
+from folkmoot.core.errors import BarrierBroken, ConditionFailed
 from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, query
 from folkmoot.primitives.base.waiting_machine import WAITERS_MAX, WaitersState, WaitingMachine
 
 Parties = Annotated[int, Between(1, WAITERS_MAX)]
+
+
+def other_parties(present: int, wanted: int) -> ConditionFailed:
+    """Return the error for a party that counts on another number than those in the round."""
+    return ConditionFailed(
+        f"parties={wanted}, but a round of {present} parties has begun: pass parties={present}, "
+        "or wait until that round has ended",
+        present,
+    )
 
 
 class BarrierState(WaitersState):
@@ -41,6 +50,7 @@ class BarrierMachine(WaitingMachine):
     type_name = "barrier"
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"parties": Parties}
+    folkmoot_limited = frozenset({"wait"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
@@ -99,6 +109,16 @@ class BarrierMachine(WaitingMachine):
             "is_broken": self._is_broken,
             **self.waiters(context),
         }
+
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"parties": self._parties}
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Change the number of parties. Raise ConditionFailed during a round."""
+        if self._waits:
+            raise other_parties(self._parties, config["parties"])
+        self._parties = config["parties"]
 
     def gone(self, context: Context) -> None:
         """Notify watchers that a waiter has left."""

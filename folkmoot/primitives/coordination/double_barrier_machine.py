@@ -27,7 +27,7 @@ from folkmoot.core.errors import NotHeld
 from folkmoot.core.state.contract.signature import Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
 from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachine
-from folkmoot.primitives.coordination.barrier_machine import Parties
+from folkmoot.primitives.coordination.barrier_machine import Parties, other_parties
 
 
 class DoubleBarrierState(WaitersState):
@@ -47,6 +47,7 @@ class DoubleBarrierMachine(WaitingMachine):
     type_name = "double_barrier"
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"parties": Parties}
+    folkmoot_limited = frozenset({"enter"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
@@ -107,6 +108,16 @@ class DoubleBarrierMachine(WaitingMachine):
             self._settle(context)
             return True
         return self.withdraw(context, request)
+
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"parties": self._parties}
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Change the number of parties. Raise ConditionFailed while any wait to enter."""
+        if self._waits:
+            raise other_parties(self._parties, config["parties"])
+        self._parties = config["parties"]
 
     def gone(self, context: Context) -> None:
         """Notify watchers that a waiter has left."""

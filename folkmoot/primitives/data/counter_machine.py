@@ -3,8 +3,9 @@
 Pure: no I/O, no clock, no randomness. The proxy, in `counter.py`, states the guarantees for users.
 
 The state is an integer, its bounds, the pending `wait_for` requests and the subscriptions. The
-value starts at 0, or at the nearest bound if 0 is out of bounds. It always stays within the bounds,
-and is never in the range of a pending request.
+value starts at 0, or at the nearest bound if 0 is out of bounds. No write takes it out of the bounds,
+but new bounds can exclude it: `add` may then only move it towards them. It is never in the range of
+a pending request.
 
     commands   add(n) -> [value, revision]
                set(value) -> revision
@@ -20,11 +21,12 @@ A write that leaves the value unchanged publishes no event.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import ConfigError, OutOfBounds
+from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
@@ -53,7 +55,7 @@ class CounterState(TypedDict):
 class CounterMachine(WaitingMachine, ConfigurableMachine):
     """A bounded integer, and the requests that wait for it to enter a range.
 
-    - low <= value <= high, always.
+    - low <= value <= high, unless the bounds were changed to exclude the value.
     - The current value satisfies no waiter: the command or transaction that satisfies a waiter also
       removes it.
     """
@@ -61,6 +63,8 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     type_name = "counter"
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"low": Integer, "high": Integer}
+    folkmoot_limited = frozenset({"add", "set", "compare_and_set", "wait_for"})
+    folkmoot_has_one_limit = True
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
@@ -75,7 +79,12 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     @command
     def add(self, context: Context, n: int) -> tuple[int, int]:
         """Add `n`. Returns (new value, revision)."""
-        self._change(context, self._value + n)
+        value = self._value + n
+        if self._high < value <= self._value or self._value <= value < self._low:
+            context.accept()
+            self._store(context, value)
+        else:
+            self._change(context, value)
         return self._value, context.index
 
     @command
@@ -112,6 +121,9 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
             raise OutOfBounds(
                 f"no value lies between {low} and {high} and within {self._low} to {self._high}"
             )
+        if context.folkmoot_level >= ARGUMENTS_LEVEL:  # an open end outlasts the present bounds
+            low = INT_MIN if at_least is None else low
+            high = INT_MAX if at_most is None else high
         self._waits.check_new(context.session, request)
         if low <= self._value <= high:
             return self.answer_now(context, request, self._value)
@@ -160,16 +172,26 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Adopt the bounds in `config`, and reindex the waiters for them."""
         self._low, self._high = config.get("low", INT_MIN), config.get("high", INT_MAX)
-        self._waits.set_bounds(self._low, self._high)
+        self._index_waiters()
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Change the bounds, and keep the value even if they exclude it."""
+        context.worked(len(self._waits))
+        self.folkmoot_load_config(config)
+        self._initial = min(max(0, self._low), self._high)
+
+    def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
+        """Return both bounds."""
+        return self.configuration
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
-        """Change the bounds, or raise OutOfBounds if they exclude the current value.
+        """Change the bounds. Pending `wait_for` requests keep their ranges.
 
-        Pending `wait_for` requests keep their ranges.
+        Below `ARGUMENTS_LEVEL`, raise OutOfBounds if the bounds exclude the current value.
         """
         config = self.folkmoot_validate(CounterMachine, changes)
         low, high = config.get("low", INT_MIN), config.get("high", INT_MAX)
-        if not low <= self._value <= high:
+        if not low <= self._value <= high and context.folkmoot_level < ARGUMENTS_LEVEL:
             raise OutOfBounds(
                 f"the value {self._value} is outside the new bounds {low} to {high}: "
                 "change the value first, or choose bounds that include it",
@@ -243,6 +265,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
     def load(self, data: Any) -> None:
         """Restore the value and the waiters from the result of `state`."""
         self._value, waiters = data
+        self._index_waiters()
         for fields in waiters:
             self._waits.add(fields[0], fields[1], RangeWaiter(*fields))
 
@@ -261,3 +284,8 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         if (until == context.index) if until else (value != old):
             for waiter in self._waits.take(value):
                 self.answer(context, waiter.session, waiter.request, value)
+
+    def _index_waiters(self) -> None:
+        """Tell the index of waiters which values are possible."""
+        is_within = self._low <= self._value <= self._high
+        self._waits.set_bounds(*((self._low, self._high) if is_within else (INT_MIN, INT_MAX)))

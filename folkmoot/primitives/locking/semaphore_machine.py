@@ -13,8 +13,9 @@ Pure: no I/O, no clock, no randomness. `semaphore.py` is the client side.
 
 Invariants:
 
-* A new grant never raises the number of held permits above the size.
-* No waiter requests more permits than the size.
+* A new grant never raises the number of held permits above the size that its request was made
+  under, or that an operator has set since.
+* No waiter requests more permits than that size.
 """
 
 from __future__ import annotations
@@ -26,10 +27,20 @@ from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, command, frees, operates
 from folkmoot.primitives.base.grant_machine import Label, SharedMachine
+from folkmoot.primitives.base.grant_queue import Claim, GrantQueue
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 
 PERMITS_MAX = 1 << 31
 Permits = Annotated[int, Between(1, PERMITS_MAX)]
+
+
+class _PermitQueue(GrantQueue):
+    """A queue whose waiters keep the size that they were queued under."""
+
+    __slots__ = ()
+
+    def size_for(self, claim: Claim) -> int:
+        return claim.setting or self.size
 
 
 class SemaphoreMachine(SharedMachine, ConfigurableMachine):
@@ -40,14 +51,15 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
     """From version 2, an unused semaphore is kept after any resize, even to its original size."""
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"permits": Permits}
+    folkmoot_limited = frozenset({"acquire", "drain"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._permits = self._grants.size = config.get("permits", 1)
-        self._is_pinned = False
-        """Whether the semaphore was resized. If so, it is kept even when unused, because the next
-        client could otherwise recreate it with a different size.
-        """
+
+    def queue(self, size: int) -> GrantQueue:
+        """Return a new queue of claims."""
+        return _PermitQueue(size=size)
 
     @command
     def acquire(
@@ -91,15 +103,10 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         before = self._grants.size
         # Accept even an unchanged size, or an enclosing transaction would count as refused.
         context.accept()
-        self._grants.size = permits
+        self.folkmoot_impose(context, {"permits": permits})
+        context.folkmoot_override("permits")
         if context.version >= 2:
-            self._is_pinned = True
-        if permits < before:
-            wanting = [claim for claim in self._grants.queue() if claim.part > permits]
-            context.worked(self._grants.queued)
-            self._grants.eject_all(context, wanting, "resized")
-        if permits != before:
-            self.grant_next(context)
+            self.folkmoot_is_pinned = True
         return before
 
     def folkmoot_config(self) -> dict[str, int]:
@@ -114,11 +121,30 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         """Resize the semaphore."""
         self.resize(context, self.folkmoot_validate(SemaphoreMachine, changes)["permits"])
 
+    def folkmoot_impose(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Change the size for all waiters too, and remove those that want more."""
+        grants, permits = self._grants, config["permits"]
+        before, had_others = grants.size, bool(grants.with_setting)
+        grants.drop_settings(context)
+        grants.size = permits
+        if permits < before or had_others:
+            wanting = [claim for claim in grants.queue() if claim.part > permits]
+            context.worked(grants.queued)
+            grants.eject_all(context, wanting, "resized")
+        if permits != before or had_others:
+            self.grant_next(context)
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Change the size for later requests."""
+        if config["permits"] != self._grants.size:
+            self._grants.keep_setting(self._grants.size)
+        self._permits = self._grants.size = config["permits"]
+
     def is_empty(self) -> bool:
         """Return whether the semaphore has no claims, and was neither resized nor reconfigured."""
         if self.folkmoot_is_configured:
             return False
-        return not self._is_pinned and self._grants.size == self._permits and super().is_empty()
+        return not self.folkmoot_is_pinned and self._grants.size == self._permits and super().is_empty()
 
     def snapshot(self) -> Any:
         """Return the state, including configured settings."""
@@ -134,9 +160,9 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         It is wrapped in a dict only after a resize under machine version 2, so that version 1 can
         read every other snapshot.
         """
-        return {"resized": super().state()} if self._is_pinned else super().state()
+        return {"resized": super().state()} if self.folkmoot_is_pinned else super().state()
 
     def load(self, data: Any) -> None:
         """Load the result of `state()`."""
-        self._is_pinned = type(data) is dict
-        super().load(data["resized"] if self._is_pinned else data)
+        self.folkmoot_is_pinned = type(data) is dict
+        super().load(data["resized"] if self.folkmoot_is_pinned else data)

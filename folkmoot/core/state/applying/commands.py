@@ -39,7 +39,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
-from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
+from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in, without_claim
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_lease
 from folkmoot.core.protocol.levels import PROGRAM, level_of
@@ -63,6 +63,7 @@ from folkmoot.core.state.machine_faults import (
     Unserved,
     check_cause,
 )
+from folkmoot.core.state.resources.arguments import carried_by, is_binding
 from folkmoot.core.state.resources.directory import TOGETHER, Directory
 from folkmoot.core.state.resources.resource_types import UnknownType
 from folkmoot.core.state.resources.table import deleted
@@ -194,7 +195,7 @@ class CommandRunner:
                     type(resource_id) is int
                     and len(operation) == 3
                     and (resource := opened.get(resource_id)) is not None
-                    and not resource.is_placeholder
+                    and not (resource.is_placeholder or resource.is_contested)
                 ):
                     if resource.touched < period or resource.tallies:
                         changes.touch_resource(resource)
@@ -333,6 +334,10 @@ class CommandRunner:
         if resource is None:
             raise deleted(reference)
         directory.check_open(resource, session)
+        if resource.is_contested:
+            directory.arguments.bind(
+                context, resource, carried_by(operation, resource, session.id), name
+            )
         self._changes.touch_resource(resource)
         context.enter(resource)
         answer = carry(resource.call(context.for_machine(), name, args))
@@ -386,14 +391,19 @@ class CommandRunner:
         resource, note = directory.resolve(*reference)
         directory.check_open(resource, session)
         existing, record = resource is not None, None
-        if CODEC_KEY in reference[3]:
-            claim = claim_in(reference[3])
+        given = reference[3]
+        if CODEC_KEY in given:
+            claim, given = claim_in(given), without_claim(given)
             record = directory.codecs.after(context.identity, reference[0], resource, claim)
         if resource is None:
             candidate = resource = directory.make(context, *reference)
             directory.placeholders.created(context, resource, name)
         else:
             candidate = directory.placeholders.candidate(context.identity, resource, reference[3])
+            if given:
+                directory.arguments.bind(context, resource, given, name)
+            if note and is_binding(context, resource):
+                note = directory.arguments.lower_retention(resource, given)
             self._changes.touch_resource(resource)
         context.enter(resource)
         value, size_bytes = carry(candidate.call(context.for_machine(), name, args))
@@ -408,6 +418,8 @@ class CommandRunner:
                 context.enter(resource)  # setting the codec has cleared the current resource
             answer.append(record)
         directory.mark_open(resource, session.id)
+        if given or resource.session_limits:
+            directory.arguments.opened(context, resource, session.id, given)
         return answer, size_bytes + 24
 
     def _failed(self, error: BaseException, operation: list[object]) -> tuple[list[object], int]:

@@ -46,6 +46,7 @@ from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.state.applying.answers import BadAnswer, carry, carry_error
 from folkmoot.core.state.applying.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
+from folkmoot.core.state.resources.arguments import Config, carried_by
 from folkmoot.core.state.resources.directory import REFUSALS
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.resources.resource_types import UnknownType
@@ -89,6 +90,7 @@ class _TrialContext:
     """The read-only context of a command's dry run, which ends at `accept`."""
 
     folkmoot_provisional = None
+    folkmoot_is_dry_run = True
     folkmoot_until = 0
 
     def __init__(self, entry: EntryContext) -> None:
@@ -117,6 +119,10 @@ class _TrialContext:
     @property
     def version(self) -> int:
         return self._entry.version
+
+    @property
+    def folkmoot_level(self) -> int:
+        return self._entry.folkmoot_level
 
     @property
     def epoch(self) -> int:
@@ -173,6 +179,8 @@ class Plan:
     """The names of the resources that the transaction will open for the session."""
     codecs: dict[str, str] = attrs.field(factory=dict)
     """The value that `Resource.codec` will have after the transaction, by resource name."""
+    arguments: dict[str, Config] = attrs.field(factory=dict)
+    """The arguments that the latest command for each resource carried, by resource name."""
     events: int = 0
     """The estimated number of events that the transaction will publish."""
 
@@ -193,7 +201,9 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
             return None
         reference, name, args = operation
         resource = session.opened.get(reference)
-        if resource is None or resource in found or resource.is_placeholder:
+        if resource is None or resource in found:
+            return None
+        if resource.is_placeholder or resource.is_contested:
             return None
         command = resource.commands.get(name)
         if command is None or tuple(map(type, args)) not in command.plain:
@@ -225,9 +235,13 @@ class TransactionDryRun:
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
+        if type(operation[0]) is list or resource.name not in plan.arguments:
+            plan.arguments[resource.name] = carried_by(operation, resource, plan.session.id)
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._run_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
+        if given := plan.arguments[resource.name]:
+            self._directory.arguments.bind(context, resource, given, name)
         self._trial.index = context.index + 1 + position
         self._trial.act_as_in(plan.session, operation)
         try:
@@ -272,8 +286,12 @@ class TransactionDryRun:
         context.time = self._context.time
         for at in positions:
             context.act_as_in(plan.session, plan.operations[at])
-            context.index, context.is_accepted = self._context.index + 1 + at, False
-            draft.call(context, *plan.operations[at][1:3])
+            context.index, (name, args) = self._context.index + 1 + at, plan.operations[at][1:3]
+            if at == position and (given := plan.arguments[resource.name]):
+                context.is_accepted = True  # a change of settings may have effects
+                self._directory.arguments.bind_draft(self._context, context, draft, given, name)
+            context.is_accepted = False
+            draft.call(context, name, args)
         self._trial.work += context.work
         return context.is_accepted
 
@@ -376,7 +394,12 @@ class TransactionRunner(TransactionDryRun):
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
                 if resource is None or (
-                    plain is None and (resource.is_placeholder or acts_for_lease(operation))
+                    plain is None
+                    and (
+                        resource.is_placeholder
+                        or resource.is_contested
+                        or acts_for_lease(operation)
+                    )
                 ):
                     value, size_bytes = self._apply(session, operation)
                 else:

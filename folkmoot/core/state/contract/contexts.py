@@ -82,6 +82,28 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    @property
+    def folkmoot_level(self) -> int:
+        """The active feature level. Internal to built-in machines."""
+        ...
+
+    @property
+    def folkmoot_is_dry_run(self) -> bool:
+        """Whether a transaction is only trying the command. Internal to built-in machines."""
+        ...
+
+    def folkmoot_override(self, *names: str) -> None:
+        """Keep arguments from changing the present settings. Internal to built-in machines.
+
+        Args:
+            *names: The settings that an operator has just set.
+        """
+        ...
+
+    def folkmoot_end_overrides(self) -> dict[str, Any]:
+        """Undo `folkmoot_override()`, and return the arguments. Internal to built-in machines."""
+        ...
+
     def folkmoot_was_released(self, session: int) -> bool:
         """Return whether an ended session is a lease that its holder revoked.
 

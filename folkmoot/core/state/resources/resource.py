@@ -29,6 +29,7 @@ from folkmoot.core.state.machine_faults import (
     MachineFault,
     broken,
 )
+from folkmoot.core.state.resources.arguments import SessionLimits, note_contest
 from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
 from folkmoot.transport.codec import pack
 
@@ -64,7 +65,8 @@ class Resource:
     name: str
     type_name: str
     version: int
-    config: dict[str, object]
+    config: dict[str, Any]
+    """The arguments that created it or, for a built-in machine, that commands last carried."""
     creator: int | str
     """The creator's client identity, or its session ID if it has no such identity."""
     machine: Machine = attrs.field(repr=False)
@@ -75,6 +77,12 @@ class Resource:
     """The recorded codec of its values, if any (core/protocol/codec_record.py)."""
     is_placeholder: bool = False
     """Whether only watches without settings have used it (placeholders.py). False if broken."""
+    overrides: dict[str, Any] | None = None
+    """The settings that `configure()` has set, which arguments cannot change (arguments.py)."""
+    session_limits: SessionLimits | None = attrs.field(default=None, repr=False)
+    """The limits that its sessions' commands carry, if any do."""
+    is_contested: bool = attrs.field(default=False, repr=False)
+    """Whether a session's limits differ from `config`, so that commands need the slow path."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
@@ -112,14 +120,24 @@ class Resource:
     def restored(cls, identity: list[Any], machine: Machine) -> Resource:
         """Build a resource from the fields that `identity()` returned."""
         resource_id, name, type_name, version, config, users = identity
-        codec, is_placeholder = "", False
-        if type(users) is dict:
-            users, codec, is_placeholder = users["users"], users["codec"], "placeholder" in users
-            if type(codec) is not str:
-                raise TypeError(f"codec {codec!r:.80}")
+        extras = users if type(users) is dict else {"users": users, "codec": ""}
+        users, codec = extras["users"], extras["codec"]
+        if type(codec) is not str:
+            raise TypeError(f"codec {codec!r:.80}")
         creator, *writers = users if type(users) is list else [users]
-        fields = resource_id, name, type_name, version, config, creator, machine
-        return cls(*fields, writers=tuple(writers), codec=codec, is_placeholder=is_placeholder)
+        resource = cls(
+            *(resource_id, name, type_name, version, config, creator, machine),
+            writers=tuple(writers),
+            codec=codec,
+            is_placeholder="placeholder" in extras,
+            overrides=extras.get("overrides"),
+        )
+        if "limits" in extras:
+            resource.session_limits = SessionLimits()
+            for session, limits in extras["limits"]:
+                resource.session_limits.set(session, limits)
+            note_contest(resource)
+        return resource
 
     def invalidate_on_change(self, tally: CachedTotal, term: object) -> None:
         """Arrange for one call of `tally.invalidate(term)` before the machine next changes."""
@@ -183,12 +201,15 @@ class Resource:
     def identity(self) -> list[object]:
         """Return the metadata fields with which the resource's snapshot record begins."""
         users: object = [self.creator, *self.writers] if self.writers else self.creator
-        # Nest the codec instead of appending a field, because a record with one more field is read
-        # as that of a broken resource.
-        if self.is_placeholder:
-            users = {"users": users, "codec": self.codec, "placeholder": True}
-        elif self.codec:
-            users = {"users": users, "codec": self.codec}
+        extras: dict[str, object] = {"placeholder": True} if self.is_placeholder else {}
+        if self.overrides:
+            extras["overrides"] = dict(sorted(self.overrides.items()))
+        if self.session_limits:
+            extras["limits"] = self.session_limits.snapshot()
+        # Nest these instead of appending fields, because a record with one more field is read as
+        # that of a broken resource.
+        if extras or self.codec:
+            users = {"users": users, "codec": self.codec, **extras}
         return [self.id, self.name, self.type_name, self.version, self.config, users]
 
     @property

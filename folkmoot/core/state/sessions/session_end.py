@@ -79,6 +79,8 @@ class SessionEnd:
             self._sessions.watches.closed(session, resource)
             context.notify_session_ended(resource, session.id)
             resource.sessions.remove(session.id)
+            if resource.session_limits:
+                context.arguments.record(resource, session.id, {})
         if not opened:
             self._sessions.remove_leaving(session)
             self._changes.remove_session(session)
