@@ -80,7 +80,9 @@ def run(setup, steps, counts):
         for action, amount in steps:
             take_step(clock, [site, control], action, amount)
             counts[f"steps: {action}"] += 1
-        compare(site, control, setup, counts)
+        was_set_back = any(action == "set_clock" and amount < 0 for action, amount in steps)
+        compare(site, control, setup, counts, was_set_back)
+        return site
 
 
 def take_step(clock, sites, action, amount):
@@ -114,7 +116,10 @@ def take_step(clock, sites, action, amount):
         process_jobs()
 
 
-def compare(site, control, setup, counts):
+def compare(site, control, setup, counts, was_set_back):
+    if was_set_back:  # the previous release then skips runs, and does not report them
+        assert set(site.ran) >= set(control.ran), f"fewer runs\n{site.ran} than {control.ran}"
+        return
     assert site.ran == control.ran, f"other runs\n{site.ran} instead of {control.ran}"
     assert set(site.missed) <= set(control.missed), f"a new miss\n{site.missed}"
     spread_s = setup["job"].get("hours", 0) * 3600 / 2
@@ -129,8 +134,8 @@ def compare(site, control, setup, counts):
         is_between = is_among(due - spread_s / 2, handled) and is_among(due + spread_s / 2, handled)
         assert is_among(due, handled) or is_between, f"a hidden miss\n{due} beside {handled}"
         counts["false misses that only the control reports"] += 1
-    is_false = [is_among(due, earlier) for due, earlier in site.reports]
-    counts["false misses, which are a known issue"] += sum(is_false)
+    false = [due for due, earlier in site.reports if is_among(due, earlier)]
+    assert setup["old_share"] or not false, f"a false miss\n{false}"
 
 
 class Clock:

@@ -1,5 +1,6 @@
 """The integrations run what the plain schedulers run, and the search notices if they do not."""
 
+from collections import Counter
 from datetime import UTC, datetime
 
 import pytest
@@ -70,11 +71,24 @@ def test_a_hidden_miss_is_found(monkeypatch):
     assert "a hidden miss" in events_through(("outage", 30), ("fail_over", 0)).failed
 
 
-def test_claims_that_outlast_a_clock_correction_are_found(monkeypatch):
-    monkeypatch.setattr(apscheduler, "CLOCKS_S", 7 * 24 * 3600)
-    steps = [("set_clock", 120), ("run", 1), ("set_clock", -120), ("outage", 9)]
-    steps += [("fail_over", 0)] * 3
-    assert "other runs" in events_through(*steps, ("run", 2)).failed
+def test_a_false_miss_is_found_only_without_the_lasting_record(monkeypatch):
+    steps = ("run", 3), ("idle", 9), ("fail_over", 0)
+    assert not events_through(*steps).failed
+    monkeypatch.setattr(apscheduler._Runs, "_may_stay_due", lambda *_: False)
+    assert "a false miss" in events_through(*steps).failed
+
+
+@pytest.mark.parametrize("grace_s", [600, None])
+@pytest.mark.parametrize("outage_h", [0, 9])
+def test_no_run_is_skipped_after_a_clock_is_corrected(grace_s, outage_h):
+    steps = [("set_clock", 120), ("run", 1), ("set_clock", -120), ("outage", outage_h)]
+    steps += [("fail_over", 0)] * 3 + [("run", 2)]
+    job = {**DAILY, "misfire_grace_time": grace_s, "coalesce": True}
+    site = events.run(
+        {"zone": "UTC", "start": AUTUMN, "job": job, "old_share": 0}, steps, Counter()
+    )
+    days = [(due - AUTUMN.timestamp()) // 86400 for due in site.ran]
+    assert days[-2:] == [0, 1]
 
 
 def test_a_beat_that_records_nothing_is_found(monkeypatch):
