@@ -26,7 +26,7 @@ from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.background import CAMPAIGN, Background
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Term
-from folkmoot.sync.grants.functions import finished_answer, run_under
+from folkmoot.sync.grants.functions import call_and_free, finished_answer, run_under
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime import thread
@@ -56,7 +56,7 @@ class _Candidate(Candidacy[election.Term[V]]):
             holder.expect_epilogue()
         try:
             if self._on_elected is not None and not thread.is_left_behind(call.caller):
-                await run_under(term, self._on_elected)
+                await run_under(term, partial(_call, self._on_elected))
             holder.rest()
             await anyio.sleep_forever()
         finally:
@@ -68,9 +68,12 @@ class _Candidate(Candidacy[election.Term[V]]):
         if function is not None and term is not None:
             call = thread.present_call()
             await call.call_back(
-                lambda: finished_answer(function, call_hook.current.call(function, term)),
-                lambda: None,
+                lambda: call_hook.current.call(_call, function, term), lambda: None
             )
+
+
+def _call(function: Function, term: Term[Any]) -> None:
+    finished_answer(function, call_and_free(function, term))
 
 
 @instead({})

@@ -36,10 +36,6 @@ END_WITHIN_S = 2.0
 """How long the exit waits for the sessions to close. Any that are still open then expire later."""
 UNDO_WITHIN_S = 5.0
 """How long the exit waits for the effects of cancelled calls to be undone."""
-_LATE_FINALIZERS = (
-    "the finalizers of a failed function's variables did not end within %g s of the program's "
-    "exit: close those objects in the function, with `with` or `finally`"
-)
 
 
 def _end_with_multiprocessing() -> None:
@@ -162,9 +158,6 @@ def _end() -> None:
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
                 await gather_results(session.close() for session in open_sessions())
-        await wait_while(lambda: thread.finalizing, shelter.CLEANUP_TIMEOUT_S)
-        if thread.finalizing:
-            loggers.client.warning(_LATE_FINALIZERS, shelter.CLEANUP_TIMEOUT_S)
 
     run(finish, is_interruptible=False)
     if thread.is_closing:

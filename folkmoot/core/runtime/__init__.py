@@ -9,7 +9,6 @@ input for that task and set its `Wakeup`. The caller of an operation waits for t
     loop_clock  the clock for deadlines, which includes the time that the host was suspended
     real_time   timers that keep running while a test freezes time
     native      operating system threads and locks under gevent
-    failures    frees the exception of a blocking function outside the event loop
     reloader    detects the parent process of a development server's reloader
 
 Pure code must not import this package. It may import only `system` and the foundation modules.

@@ -47,7 +47,6 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.runtime.backend import IN_CALLBACK
-from folkmoot.core.runtime.failures import free_failure
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import held_words
@@ -511,7 +510,6 @@ class Election(Proxy, Watchable, Generic[V]):
         retry = Retry(self._client, NO_DEADLINE)
         while True:
             term: Term[V] | None = None
-            await free_failure()
             try:
                 async with self.lead(value=value, priority=priority, lease=lease) as term:
                     retry.succeeded()

@@ -7,54 +7,83 @@ thread that is waiting for the operation, so the function never blocks the loop.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from inspect import (
-    isawaitable,
-    iscoroutine,
-)
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, isawaitable, iscoroutine
+from traceback import walk_tb
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 from folkmoot.core.client import call_hook
-from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
-from folkmoot.primitives.messaging.task import Task as AsyncTask
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of, is_caused_by_loss
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import (
     Grant,
-    Task,
     put_back_and_exit,
 )
-from folkmoot.sync.runtime.call import Failure
 from folkmoot.sync.runtime.thread import (
     is_left_behind,
     present_call,
 )
-from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")
 G = TypeVar("G", bound=Grant)
 R = TypeVar("R")
 
-_FAILED_JOBS: WeakValueDictionary[tuple[str, int], Failure] = WeakValueDictionary()
-"""The failures that have yet to be freed, by queue and job ID.
-
-A job can be delivered to another thread before the one in which it failed has freed its variables.
-"""
-at_fork(after_in_child=_FAILED_JOBS.clear)
+_UNSAFE_TO_CLEAR = (
+    CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR if sys.version_info < (3, 13) else 0
+)
+"""The flags of the frames that `clear()` would close if they are suspended."""
 
 
 def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
     """Wrap a blocking function as an async one that runs it in the thread that made the call."""
 
     async def run_here(value: V) -> R:
-        call = present_call()
-        await call.free_failure()
-        result: R = await call.call_back(lambda: function(value), lambda: None)
+        result: R = await present_call().call_back(lambda: function(value), lambda: None)
         return result
 
     return run_here
+
+
+def call_and_free(function: Callable[[G], R], grant: G) -> R:
+    """Call `function(grant)`. If it raises, log the error and free its variables, in this thread.
+
+    The traceback would otherwise keep the variables, and their finalizers, which may block or call
+    the cluster, would run in the event loop. Raising thus behaves like returning. An error that
+    will reach the application keeps its variables.
+    """
+    try:
+        return function(grant)
+    except BaseException as error:
+        counterpart = grant._async  # noqa: SLF001
+        failures, is_lost = counterpart._failures, claim_of(counterpart).ending  # noqa: SLF001
+        # For any other error, the loop decides whether the function has failed.
+        is_failure = isinstance(error, Exception) and not (is_lost and is_caused_by_loss(error))
+        if failures is not None and is_failure:
+            failures.log_early(counterpart, error)
+        if failures is not None or is_lost:
+            _clear_frames(error)
+        raise
+
+
+def _clear_frames(error: BaseException) -> None:
+    """Delete the local variables in the tracebacks of an exception, its causes and its members."""
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        if (one := pending.pop()) is None or id(one) in seen:
+            continue
+        seen.add(id(one))
+        for frame, _ in walk_tb(one.__traceback__):
+            if not frame.f_code.co_flags & _UNSAFE_TO_CLEAR:
+                with suppress(RuntimeError):  # the frame is still running
+                    frame.clear()
+                    _ = frame.f_locals  # updates the copy that a log handler may have caused
+        pending += one.__cause__, one.__context__
+        if isinstance(one, BaseExceptionGroup):
+            pending += one.exceptions
 
 
 def finished_answer(function: Callable[..., Any], answer: R) -> R:
@@ -96,13 +125,16 @@ async def run_under(grant: G, function: Callable[[G], R]) -> R:
 
 
 def call_under(
-    cluster: ClusterBase, function: Callable[[Any], R], kind: Callable[[ClusterBase, Any], Grant]
+    cluster: ClusterBase,
+    function: Callable[[Any], R],
+    kind: Callable[[ClusterBase, Any], Grant],
+    invoke: Callable[[Callable[[Any], R], Grant], R] = call_and_free,
 ) -> Callable[[Any], Awaitable[R]]:
     """Adapt a blocking function to an async `run()` method, which calls it with each grant.
 
-    The adapter wraps the async grant in `kind`, and runs `function(grant)` as the grant's block in
-    the thread that called `run()`. If the program is exiting and that is not the main thread, the
-    adapter puts the grant back and ends the thread instead.
+    The adapter wraps the async grant in `kind`, and runs `invoke(function, grant)` as the grant's
+    block in the thread that called `run()`. If the program is exiting and that is not the main
+    thread, the adapter puts the grant back and ends the thread instead.
     """
 
     async def run_guarded(counterpart: Any) -> R:
@@ -113,27 +145,13 @@ def call_under(
 
         def in_thread(grant: Grant) -> R:
             nonlocal has_returned
-            answer = finished_answer(function, function(grant))
+            answer = finished_answer(function, invoke(function, grant))
             has_returned = True
             return answer
 
         try:
-            if isinstance(held, Task) and held.attempt > 1:
-                await wait_until_freed(counterpart)
             return await run_under(held, in_thread)
         finally:
-            if call.failure is not None and isinstance(held, Task):
-                _FAILED_JOBS[_key_of(counterpart)] = call.failure
             await held.before_release(call.caller, has_returned=has_returned)
 
     return run_guarded
-
-
-async def wait_until_freed(task: AsyncTask[Any]) -> None:
-    """Wait until the variables of the job's previous attempt are freed, if it failed here."""
-    if (failure := _FAILED_JOBS.get(_key_of(task))) is not None:
-        await failure.freed.wait()
-
-
-def _key_of(task: AsyncTask[Any]) -> tuple[str, int]:
-    return claim_of(task).resource.name, task.id

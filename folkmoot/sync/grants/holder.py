@@ -154,9 +154,7 @@ class Holder(Guard):
             finally:
                 self.close_block()
 
-        call = present_call()
-        await call.free_failure()
-        result: R = await call.call_back(in_thread, self.ask_to_stop)
+        result: R = await present_call().call_back(in_thread, self.ask_to_stop)
         return result
 
     async def report_late_entry(self) -> None:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 from weakref import ref
 
 import anyio
@@ -17,7 +17,6 @@ import anyio.lowlevel
 from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.runtime.backend import ON_BEHALF_OF
-from folkmoot.core.runtime.failures import CURRENT_CALL
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.runtime.blocks import Block
 from folkmoot.sync.runtime.host import Caller, pass_gate
@@ -31,28 +30,6 @@ _UNDO_TIMEOUT_S = 0.5
 
 The wait is limited because the undo may be waiting for an unreachable server.
 """
-
-
-class Failure:
-    """The exception of a function that `Call.call_back` ran, held for the function's thread.
-
-    The event loop thus never drops the exception's last reference, and so does not run the
-    finalizers of the function's variables.
-    """
-
-    def __init__(self, error: BaseException, earlier: Failure | None) -> None:
-        self.error: BaseException | None = error
-        self._earlier = earlier
-        self.is_handled = False
-        """Whether the event loop has asked the thread to drop the exception."""
-        self.freed = asyncio.Event()
-        """Set once the thread has dropped the exception, or the call has ended."""
-
-    def drop(self) -> None:
-        """Drop this exception, and any earlier one. Only the function's thread may call this."""
-        self.error = None
-        if self._earlier is not None:
-            self._earlier.drop()
 
 
 class Call(Generic[R]):
@@ -87,7 +64,6 @@ class Call(Generic[R]):
         "_value",
         "blocks",
         "error",
-        "failure",
     )
 
     def __init__(
@@ -105,8 +81,6 @@ class Call(Generic[R]):
         call, unless it is a release or other permitted cleanup.
         """
         self.error: BaseException | None = None
-        self.failure: Failure | None = None
-        """The latest failure of a function of `call_back`, until its exception is freed."""
         self._caller = caller
         self._thread = thread
         self._function = function
@@ -163,10 +137,6 @@ class Call(Generic[R]):
                     f"process {os.getpid()} was forked in a function that process {process.pid} "
                     "passed to Folkmoot, and cannot return from it: end the child with os._exit()"
                 )
-            if self._is_finished:  # a call can end before the thread wakes for `_drop_failure`
-                break
-        if self.failure is not None:
-            self._drop_failure(self.failure)
         if self.error is not None:
             raise self.error
         value: R = self._value
@@ -177,20 +147,6 @@ class Call(Generic[R]):
         alive.
         """
         self.error = self._interruption = None
-
-    def _drop_failure(self, failure: Failure) -> None:
-        thread = self._thread
-        try:
-            # Register first, so that either the exit sees this call, or this call sees the exit.
-            # In the second case, the interpreter's last garbage collection runs the finalizers.
-            thread.finalizing.add(self)
-            if not thread.is_ending:
-                thread.logs.wait_for_handlers()  # until then, a log record keeps the exception too
-                failure.drop()
-        finally:
-            thread.finalizing.discard(self)
-        with suppress(ClosedError):
-            thread.post(failure.freed.set)
 
     # These methods run in the event loop.
 
@@ -213,7 +169,7 @@ class Call(Generic[R]):
 
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
-        CURRENT_CALL.set(ref(self))
+        _CURRENT_CALL.set(ref(self))
         # The context may have been copied while the thread was bypassing the event loop with a
         # `DirectCall`. That call is either finishing here or was interrupted by a signal handler.
         # This task must not send operations through it.
@@ -245,8 +201,6 @@ class Call(Generic[R]):
             self.error = error
         if self.blocks:
             self._leave_blocks()
-        if self.failure is not None:
-            self.failure.freed.set()
         # Free the task in the event loop. In the calling thread, Python would discard a Ctrl-C that
         # arrived during the task's finalizers.
         self._task, self._scope, self._is_finished = None, None, True
@@ -323,23 +277,22 @@ class Call(Generic[R]):
         the function may have stopped early. The same applies if the loss of an enclosing grant
         interrupts the call. Other exceptions, such as `KeyboardInterrupt` and `SystemExit`, always
         propagate.
-
-        The thread keeps any exception until `free_failure` is called, or this call ends.
         """
         await self._end_if_interrupted()
         ended = self._callback_done = asyncio.Event()
         result: Any = None
-        failure: Failure | None = None
+        # The exception's traceback refers to this list, so it is emptied to avoid a cycle.
+        raised: list[BaseException] = []
         process = this_process()
 
         def run_in_caller() -> None:
-            nonlocal result, failure
+            nonlocal result
             try:
                 result = function()
             except BaseException as error:
                 if process is not this_process():
                     raise  # the function has forked, and no task awaits the outcome in this child
-                failure = self.failure = Failure(error, self.failure)
+                raised.append(error)
             if process is this_process():
                 self._thread.post(ended.set)
 
@@ -355,24 +308,12 @@ class Call(Generic[R]):
                 raise
             await self._end_if_interrupted()
         except asyncio.CancelledError:
-            if failure is None or isinstance(failure.error, Exception):
+            if not raised or isinstance(raised[0], Exception):
+                raised.clear()
                 raise
-        if failure is not None and failure.error is not None:
-            raise failure.error
+        if raised:
+            raise raised.pop()
         return result
-
-    async def free_failure(self) -> None:
-        """Have the thread drop the exceptions of its functions, and wait until it has.
-
-        The wait can be cancelled, so that a slow finalizer does not keep a worker from closing.
-        """
-        if (failure := self.failure) is not None:
-            if not failure.is_handled:
-                failure.is_handled = True
-                self._callback = partial(self._drop_failure, failure)
-                self._open_gate()
-            await failure.freed.wait()
-            self.failure = None
 
     def _on_loss(self, error: FolkmootError) -> None:
         """Interrupt the call because the grant of an enclosing `with` block was lost or revoked.
@@ -406,8 +347,16 @@ class Call(Generic[R]):
         await anyio.lowlevel.checkpoint_if_cancelled()
 
 
+_CURRENT_CALL: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
+"""The call that the current task serves.
+
+The reference is weak because the call owns this context. With a cycle, only the garbage collector
+would free calls, and new calls could not reuse memory that is still in the CPU cache.
+"""
+
+
 def present_call() -> Call[Any]:
     """Return the blocking call that the event loop's current task is running for a thread."""
-    call = reference() if (reference := CURRENT_CALL.get()) is not None else None
+    call = _CURRENT_CALL.get()()
     assert call is not None, "a call lives while its task does"
-    return cast("Call[Any]", call)
+    return call

@@ -9,7 +9,6 @@ heartbeats, so that sessions could expire.
 from __future__ import annotations
 
 import logging
-import math
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -18,19 +17,12 @@ from functools import partial
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
 from folkmoot.sync.runtime.host import Gate, Host
-from folkmoot.system.clocks import monotonic
 from folkmoot.system.signal_masks import signal_mask
 
 WAITING_MAX = 10_000
 """The most log records that can be queued for the handlers. Further records are dropped."""
 LOG_WITHIN_S = 0.5
 """How long an exit or a fork waits for the queued log records to be handled."""
-_CATCH_UP_S = 0.1
-"""How long the thread of a failed job waits for the handlers, before it frees the exception."""
-_WAITING_SHARE = 0.05
-"""The largest share of the elapsed time that the threads of failed jobs spend in those waits."""
-_BACKLOG = 32
-"""With this many records in the queue, the handlers are too far behind to be worth waiting for."""
 _LOGGERS = (*loggers.ALL, loggers.event_loop)
 """Every logger that the event loop uses. `LogForwarder` is added to each as a filter, because child
 loggers do not inherit filters.
@@ -58,8 +50,6 @@ class LogForwarder(logging.Filter, ABC):
         self._process = os.getpid()
         self._waiting = native.SimpleQueue[Callable[[], None] | None]()
         self._is_flushing = self._is_dropping = False
-        self._unspent_since = -math.inf
-        """The allowance for waiting is `_WAITING_SHARE` of the time since this moment."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Divert a record of the event loop to the queue, or drop it if the queue is full.
@@ -82,20 +72,6 @@ class LogForwarder(logging.Filter, ABC):
     def flush(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for the queued log records, unless an earlier flush is pending."""
         self._flush(self._host.new_gate(), timeout_s)
-
-    def wait_for_handlers(self) -> None:
-        """Wait briefly until the queued records have been handled, unless there is a backlog.
-
-        All such waits together take only a small share of the time, so that a slow handler does
-        not slow down a worker.
-        """
-        began = monotonic()
-        allowed_s = min((began - self._unspent_since) * _WAITING_SHARE, _CATCH_UP_S)
-        if allowed_s > 0 and self._waiting.qsize() < _BACKLOG:
-            gate = self._host.new_gate()
-            self._put(gate.release)
-            gate.acquire(timeout=allowed_s)
-            self._unspent_since = began - (allowed_s - (monotonic() - began)) / _WAITING_SHARE
 
     def close(self, timeout_s: float) -> None:
         """Flush and stop, once the event loop has ended."""

@@ -85,10 +85,6 @@ class LoopThread:
         """The number of cancelled calls whose effect `integrations/_bridge.py` has yet to undo. The
         program's exit waits a few seconds for this to reach 0.
         """
-        self.finalizing: set[object] = set()
-        """The calls whose thread is freeing a failed function's variables. The program's exit
-        waits for them, because it would otherwise end that thread in the middle of a finalizer.
-        """
         self.lender: Lender | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake: Callable[[], object]

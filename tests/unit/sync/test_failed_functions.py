@@ -6,14 +6,12 @@ import sys
 import threading
 import time
 from contextlib import contextmanager, suppress
-from functools import partial
 from traceback import walk_tb
-from unittest.mock import Mock
 
 import pytest
 
 import folkmoot
-from folkmoot.sync.runtime import log_thread
+from folkmoot.sync.runtime.process import this_process
 from tests.support.polling import wait_until
 
 
@@ -37,13 +35,6 @@ def handler(monkeypatch):
     gc.disable()
     yield handler
     gc.enable()
-
-
-@pytest.fixture
-def _patient_threads(monkeypatch):
-    """Keep a busy host from making the handler count as slow."""
-    monkeypatch.setattr("folkmoot.sync.runtime.log_thread._CATCH_UP_S", 20)
-    monkeypatch.setattr("folkmoot.sync.runtime.log_thread._WAITING_SHARE", 1e6)
 
 
 class Variable:
@@ -119,7 +110,6 @@ LOOPS = [
 ]
 
 
-@pytest.mark.usefixtures("_patient_threads")
 @pytest.mark.parametrize("is_logged", [True, False], ids=["logged", "silent"])
 @pytest.mark.parametrize(("start", "fail"), LOOPS)
 def test_an_idle_loop_keeps_no_variables(cluster, monkeypatch, start, fail, is_logged):
@@ -168,7 +158,6 @@ def test_a_raised_error_keeps_the_variables_only_until_its_caller_drops_it(clust
     assert wait_until(lambda: freed) == [threading.current_thread()]
 
 
-@pytest.mark.usefixtures("_patient_threads")
 @pytest.mark.parametrize("concurrency", [1, 4])
 def test_a_job_is_retried_after_its_variables_are_logged_and_freed(cluster, handler, concurrency):
     events = []
@@ -196,118 +185,60 @@ def test_a_job_is_retried_after_its_variables_are_logged_and_freed(cluster, hand
     assert events == ["attempt 1", "logged True", "freed", "attempt 2"]
 
 
-@pytest.mark.slow
-@pytest.mark.usefixtures("_patient_threads")
-def test_waiting_for_a_finalizer_does_not_use_up_the_ttl_of_a_retry(cluster):
-    events, queue = [], cluster.queue("jobs", attempts=2, retry_delay=0)
-
-    def close():
-        time.sleep(1.5)
-        events.append("freed")
-
-    def job(task):
-        events.append(f"attempt {task.attempt}")
-        if task.attempt == 1:
-            _file = Variable(close)
-            raise ValueError
-        task.lost.wait(20)
-        events.append("stopped by its own ttl")
-
-    with queue.worker(job, concurrency=2, ttl=0.5, grace=None):
-        queue.put(1)
-        wait_until(queue.dead)
-    assert events == ["attempt 1", "freed", "attempt 2", "stopped by its own ttl"]
-
-
-def test_a_stuck_finalizer_does_not_keep_a_worker_from_closing(cluster, monkeypatch):
-    monkeypatch.setattr(logging.getLogger("folkmoot.client"), "disabled", True)
-    is_stuck, unstuck, has_ended = threading.Event(), threading.Event(), threading.Event()
-
-    def finalize():
-        is_stuck.set()
-        unstuck.wait(20)
-        has_ended.set()
+@pytest.mark.parametrize("stuck_in", ["finalizer", "log handler"])
+def test_the_ttl_replaces_a_thread_that_is_stuck_after_its_job_failed(
+    cluster, handler, monkeypatch, stuck_in
+):
+    monkeypatch.setattr("folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S", 0.1)
+    unstuck, done, queue = threading.Event(), [], cluster.queue("jobs", retry_delay=0)
+    if stuck_in == "log handler":
+        handler.on_error = lambda error: unstuck.wait(50)
 
     def job(task):
-        _variable = Variable(finalize)
-        raise ValueError
-
-    with with_a_job(cluster).worker(job):
-        assert is_stuck.wait(20)
-    assert not has_ended.is_set()
-    unstuck.set()
-
-
-@pytest.mark.usefixtures("_patient_threads")
-@pytest.mark.parametrize("ending", ["resign", "close"])
-@pytest.mark.parametrize("failing", [["elected"], ["lost"], ["elected", "lost"]], ids="+".join)
-def test_a_stuck_finalizer_delays_neither_on_lost_nor_the_next_leader(cluster, failing, ending):
-    election, unstuck, is_leading = cluster.election("leader"), threading.Event(), threading.Event()
-    ran_in, freed_in = {}, []
-
-    def finalize():
-        unstuck.wait(20)
-        freed_in.append(threading.current_thread())
-
-    def function(name, term):
-        ran_in[name] = threading.current_thread()
-        is_leading.set()
-        term.lost.wait(20)
-        if name in failing:
-            _variable = Variable(finalize)
+        if (task.value, task.attempt) == ("bad", 1):
+            _variable = Variable(lambda: unstuck.wait(50))
             raise ValueError
+        done.append(task.value)
 
-    campaign = election.campaign(
-        on_elected=partial(function, "elected"), on_lost=partial(function, "lost")
+    for value in "bad", "good":
+        queue.put(value)
+    with queue.worker(job, ttl=0.2):
+        try:
+            wait_until(lambda: {*done} == {"bad", "good"})
+        finally:
+            unstuck.set()
+
+
+@pytest.mark.parametrize(("start", "fail"), [one for one in LOOPS if one.values[1] is raises])
+def test_a_failure_is_logged_once_with_its_variables(cluster, handler, start, fail):
+    logged, freed = [], threading.Event()
+    handler.on_error = lambda error: logged.append(
+        any("_variable" in frame.f_locals for frame, _ in walk_tb(error.__traceback__))
     )
-    with campaign:
-        assert is_leading.wait(20)
-        with election.campaign() as rival:
-            wait_until(election.candidates)
-            getattr(campaign, ending)()
-            rival.wait_elected(timeout=20)
-            campaign.close()
-    assert (list(ran_in), freed_in) == (["elected", "lost"], [])
-    unstuck.set()
-    wait_until(lambda: len(freed_in) == len(failing))
-    if ending == "resign":  # a campaign that has ended does not wait for the log handlers
-        assert set(freed_in) == set(ran_in.values())
+
+    def function(grant):
+        if not freed.is_set():
+            _variable = Variable(freed.set)
+            fail(grant)
+
+    with start(cluster, function):
+        assert freed.wait(20)
+    this_process().thread.logs.flush(20)
+    assert logged == [True]
 
 
-def test_a_blocked_log_handler_does_not_stop_a_worker(cluster, handler):
-    unblocked, freed = threading.Event(), []
-    handler.on_error = lambda error: unblocked.wait(50)
+def test_clearing_a_traceback_does_not_close_a_suspended_generator(cluster):
+    def results():
+        try:
+            raise ValueError
+        except ValueError as error:
+            yield error
+        yield "next"
 
     def job(task):
-        _variable = Variable(lambda: freed.append(task.value))
-        raise ValueError
+        raise next(shared)
 
-    queue = cluster.queue("jobs", attempts=1)
-    for number in range(5):
-        queue.put(number)
-    try:
-        with queue.worker(job):
-            wait_until(lambda: len(queue.dead()) == 5)
-    finally:
-        unblocked.set()
-    wait_until(lambda: len(freed) == 5)
-
-
-def test_a_worker_does_not_keep_the_pace_of_a_slow_log_handler(monkeypatch):
-    """The handler takes 50 ms for each record, and a job fails every millisecond."""
-    clock, waits = [log_thread.monotonic()], []
-
-    class Gate:
-        def acquire(self, timeout):
-            waits.append(min(timeout, 0.05))
-            clock[0] += waits[-1]
-
-        def release(self):
-            pass
-
-    monkeypatch.setattr(log_thread, "monotonic", lambda: clock[0])
-    logs = log_thread.LogGreenlet(Mock(new_gate=Gate), bool)
-    for _ in range(20):
-        logs.wait_for_handlers()
-        clock[0] += 0.001
-    assert 0.05 <= sum(waits) < 0.12
+    shared, queue = results(), with_a_job(cluster)
+    with queue.worker(job):
+        wait_until(queue.dead)
+    assert next(shared) == "next"

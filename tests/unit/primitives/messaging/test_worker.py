@@ -220,7 +220,8 @@ async def test_an_exit_propagates_and_uses_an_attempt_if_the_job_failed(jobs, fo
         (work, False, 0, 1),
         (folkmoot.Queue.run, False, 1, 1),
         (folkmoot.Queue.run, True, 1, 0),
-        (take, False, 1, 0),
+        (take, False, 1, 1),
+        (take, True, 1, 0),
     ],
 )
 def test_an_undecodable_job_is_never_dropped_silently(form, releases, calls, kept, caplog):
@@ -393,7 +394,7 @@ def test_a_job_that_its_program_cancels_is_put_back_if_an_enclosing_block_stops(
             await leader
 
     left = [value for value, _, _ in in_virtual_time(test, 5)]
-    assert (done, left) == (([5], []) if cancels == "never" else ([], [5]))
+    assert (done, left) == ([], [5])
 
 
 @pytest.mark.heavy
