@@ -90,7 +90,7 @@ PRIMITIVES: dict[str, Rows] = {
         f"`size=`, in jobs apart from dead letters (default {queue_machine.SIZE_DEFAULT:,})": (
             queue_machine.SIZE_MAX
         ),
-        f"`dead_letters=` (default {queue_machine.DEAD_MAX:,})": queue_machine.DEAD_SETTING_MAX,
+        "`dead_letters=`": queue_machine.DEAD_SETTING_MAX,
         "Running jobs": queue_machine.DELIVERED_MAX,
         "Waiting consumers": waiting_machine.WAITERS_MAX,
         "`concurrency=` of one worker": worker_pool.CONCURRENCY_MAX,

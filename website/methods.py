@@ -71,7 +71,7 @@ ORDER: dict[str, dict[str, str]] = {
         "Produce": "put",
         "Consume": "worker take run obtain get",
         "Inspect": "status size next running delayed dead describe",
-        "Intervene": "discard retry revoke",
+        "Intervene": "pause resume discard retry revoke",
         "Settings": f"{_SETTINGS} limit",
     },
     "RateLimiter": {"": f"acquire acquire_nowait describe {_SETTINGS}"},
@@ -85,7 +85,7 @@ ORDER: dict[str, dict[str, str]] = {
         "On the result of `register()`": "set_healthy set_metadata update obtain leave",
     },
     "Registry": {"": f"register pick instances services cached {_OBSERVE}"},
-    "Schedule": {"": "worker run describe forget release extend"},
+    "Schedule": {"": "worker run run_now pause resume describe forget release extend"},
     "Semaphore": {
         "Acquire": "hold acquire acquire_nowait drain",
         "As a holder": "keep release extend",

@@ -67,6 +67,11 @@ PLAIN = (
         "dead_letters_dropped",
         "Dead letters deleted at a queue's limit, while this server led.",
     ),
+    Plain(
+        "jobs_expired_total",
+        "jobs_expired",
+        "Jobs that expired before they started, while this server led.",
+    ),
     Plain("resources", "resources", "Resources in the cluster."),
     Plain("resources_broken", "broken", "Resources whose state machine has failed."),
     Plain("resources_differing", "differing", "Resources that differ between members."),
@@ -218,6 +223,12 @@ def _of_queues(summary: Mapping[str, Any]) -> Iterator[Metric]:
         for name, figures in summary["labelled"].items():
             _add_figures(jobs, age, [name], figures)
     yield from (total, most, oldest, jobs, age)
+    for flag, name, text in (
+        ("paused_queues", "queues_paused", "Queues that are paused."),
+        ("paused_schedules", "schedules_paused", "Schedules that are paused."),
+        ("failed_schedules", "schedules_failed", "Schedules whose last run failed or was cut off."),
+    ):
+        yield GaugeMetricFamily(f"folkmoot_{name}", text, summary.get("flagged", {}).get(flag))
 
 
 def _add_figures(

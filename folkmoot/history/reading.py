@@ -21,7 +21,10 @@ LINE_BYTES_MAX = 128 << 20
 Line = dict[str, Any]
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
 """The exceptions that malformed history data can raise, here and in the models."""
-_CLAIMS = "acquire", "campaign", "fire", "folkmoot_fire", "take", "folkmoot_take"
+_CLAIMS = (
+    *("acquire", "campaign", "take", "folkmoot_take"),
+    *("fire", "folkmoot_fire", "folkmoot_fire_requested"),
+)
 _REQUEST_AT = {
     **dict.fromkeys((*_CLAIMS, "enqueue", "wait", "wait_for", "enter", "leave"), 0),
     **dict.fromkeys(("consume", "resume"), 1),

@@ -15,7 +15,8 @@ LISTED_MAX = 20
 _FORGET = "To skip missed runs instead, run `{delete}` before they start"
 _REPEATS = {
     "schedule": (
-        f"workers with catch_up=True can repeat the latest run of these schedules: {{}}. {_FORGET}"
+        "these schedules have a requested run, which will run even if the old cluster made it: {}. "
+        "To drop it, run `{delete}` before the workers start"
     ),
     "scheduler_runs": (
         "if Celery beat or APScheduler records its runs in these maps, the schedulers can repeat "

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -14,7 +15,7 @@ from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.maps.map import Deletion, Map
-from folkmoot.primitives.messaging.schedule import Schedule
+from folkmoot.primitives.messaging.schedule import Schedule, ScheduleSlot
 from folkmoot.sync.grants.classes import Firing, Grant
 from folkmoot.sync.grants.context_managers import Guarded
 from folkmoot.sync.grants.functions import call_here
@@ -93,8 +94,10 @@ def schedule_worker(
     grace: Duration | None,
 ) -> Worker:
     """Implement `Schedule.worker()`, whose concurrency is always 1."""
-    slots = schedule._async._slots(function, catch_up, overlap)
-    return Worker(schedule, function, (1, ttl, grace), slots, Firing)
+    job = schedule._async._job(function)
+    slots = partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
+    job.begin(worker := Worker(schedule, function, (1, ttl, grace), slots, Firing))
+    return worker
 
 
 class DoubleBarrierBase(Proxy[DoubleBarrier]):

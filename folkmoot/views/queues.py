@@ -1,8 +1,9 @@
-"""The queues' figures and problems, for metrics, `folkmoot check` and `folkmoot doctor`."""
+"""The figures and problems of queues and schedules, for metrics and the command line."""
 
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -18,6 +19,10 @@ BLOCKED_S = 60
 """`doctor` reports a queue whose ready jobs have waited this long for another job."""
 LISTED_MAX = 10
 """The maximum number of queues that `doctor` names for each kind of problem."""
+DEAD_WARNED, DEAD_REFUSED = 10_000, 100_000
+"""The numbers of dead letters at which `doctor` announces, and a queue begins, the refusal of new
+jobs. They apply only without the `dead_letters` setting.
+"""
 FAILURES_WINDOW_S = 600
 FAILURES_MIN = 3
 """`doctor` reports a queue with this many failed attempts within `FAILURES_WINDOW_S`, or with at
@@ -98,8 +103,58 @@ async def _which_queue(ask: Ask, measure: str) -> str:
 
 
 async def diagnose_queues(ask: Ask) -> list[Finding]:
-    """Return the totals, and the queues with blocked, dead or failing jobs. Needs `admin`."""
-    totals = (await queue_summary(ask))["totals"]
+    """Return the totals, and the queues and schedules that need attention. Needs `admin`."""
+    summary = await queue_summary(ask)
+    findings = await _diagnose_jobs(ask, summary["totals"])
+    if summary["maxima"].get("expired"):
+        largest = await ask("largest_queues", "expired", LISTED_MAX + 1)
+        findings += _worst([_expired(name, one["expired"]) for name, one in largest.items()])
+    return findings + await _diagnose_flags(ask, summary)
+
+
+async def paused_names(ask: Ask) -> dict[str, list[str]]:
+    """Return the names of the paused "queues" and "schedules", if any. Needs `admin`."""
+    flagged = await _flagged(ask, await queue_summary(ask), _EXAMINED_MAX)
+    names = {kind: sorted(flagged[f"paused_{kind}"]) for kind in ("queues", "schedules")}
+    return {kind: found for kind, found in names.items() if found}
+
+
+async def _flagged(ask: Ask, summary: Mapping[str, Any], count: int) -> dict[str, dict[str, str]]:
+    has_any = any(summary.get("flagged", {}).values())  # an earlier release has no flags
+    return defaultdict(dict, await ask("flagged_jobs", count) if has_any else {})
+
+
+async def _diagnose_flags(ask: Ask, summary: Mapping[str, Any]) -> list[Finding]:
+    flagged = await _flagged(ask, summary, LISTED_MAX + 1)
+    return [
+        *_worst([_paused("queue", name) for name in flagged["paused_queues"]]),
+        *_worst([_paused("schedule", name) for name in flagged["paused_schedules"]]),
+        *_worst([_failed_run(*one) for one in flagged["failed_schedules"].items()]),
+    ]
+
+
+def _paused(kind: str, name: str) -> Finding:
+    advice = f"`folkmoot {kind} resume {shell_word(name)}` resumes it."
+    return Finding(State.WARNING, "paused", f"{kind} {name!r} is paused", advice)
+
+
+def _failed_run(name: str, error: str) -> Finding:
+    quoted = shell_word(name)
+    advice = (
+        f"`folkmoot schedule status {quoted}` shows when. A run is not retried: fix the cause, and "
+        f"repeat it with `folkmoot schedule run {quoted}`."
+    )
+    text = f"the last run of schedule {name!r} failed: {error}"
+    return Finding(State.WARNING, "failed runs", text, advice)
+
+
+def _expired(name: str, count: int) -> Finding:
+    advice = f"`folkmoot queue status {shell_word(name)}` shows why jobs wait."
+    text = f"queue {name!r} has deleted {count:,} job(s) that did not start in time"
+    return Finding(State.WARNING, "expired jobs", text, advice)
+
+
+async def _diagnose_jobs(ask: Ask, totals: Mapping[str, int]) -> list[Finding]:
     if not any(totals.values()):
         return []
     text = ", ".join(f"{count:,} {state}" for state, count in totals.items())
@@ -176,4 +231,8 @@ def _dead(name: str, figures: Mapping[str, float]) -> Finding:
     if figures["dropped"]:
         text += f", and has dropped {figures['dropped']:,} at its limit"
         advice += f" To keep more, run `folkmoot configure {shell_word(name)} dead_letters=N`."
+    if figures.get("dead_max") == 0 and figures["dead"] >= DEAD_WARNED:
+        if figures["dead"] >= DEAD_REFUSED:
+            return Finding(State.CRITICAL, "dead letters", f"{text}, and refuses new jobs", advice)
+        text += f", and will refuse new jobs at {DEAD_REFUSED:,}"
     return Finding(State.WARNING, "dead letters", text, advice)

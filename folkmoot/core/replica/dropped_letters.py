@@ -1,4 +1,4 @@
-"""Logs the dead letters that queues delete, without flooding the log.
+"""Logs the jobs that queues delete or pile up as dead letters, without flooding the log.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Callable
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.state.journal import DEAD_PILE, DROPPED, EXPIRED_JOB
 
 INTERVAL_S = 10.0
 
@@ -31,23 +33,60 @@ class DeadLettersDropped(TraceEvent):
         )
 
 
-class DropLog:
-    """Limits the rate of log messages about dead letters that queues have deleted.
+@lazy_attrs.frozen
+class JobsExpired(TraceEvent):
+    """A queue has deleted jobs that did not start in time."""
 
-    The first deletion is logged immediately. Later ones are summed for each queue, and logged at
-    most once per INTERVAL_S.
+    severity: ClassVar[str] = "warning"
+    queue: str
+    count: int
+
+    def __str__(self) -> str:
+        return (
+            f"queue {self.queue!r} deleted {self.count} job(s) that expired before they started: "
+            "`folkmoot queue status` shows why jobs wait"
+        )
+
+
+@lazy_attrs.frozen
+class DeadLettersPileUp(TraceEvent):
+    """A queue's dead letters approach the number at which it refuses new jobs."""
+
+    severity: ClassVar[str] = "warning"
+    queue: str
+    count: int
+
+    def __str__(self) -> str:
+        return (
+            f"queue {self.queue!r} has at least 10,000 dead letters, of which {self.count} are "
+            "new, and refuses new jobs at 100,000: retry or discard them with `folkmoot queue dead`"
+        )
+
+
+_EVENTS: dict[str, Callable[[str, int], TraceEvent]] = {
+    DROPPED: DeadLettersDropped,
+    EXPIRED_JOB: JobsExpired,
+    DEAD_PILE: DeadLettersPileUp,
+}
+
+
+class DropLog:
+    """Limits the rate of these log messages.
+
+    The first job is logged immediately. Later ones are summed for each queue, and logged at most
+    once per INTERVAL_S.
     """
 
     def __init__(self) -> None:
-        self.unreported = Counter[str]()
-        """The number of deletions that have not been logged yet, by queue name."""
+        self.unreported = Counter[tuple[str, str]]()
+        """The number of jobs that have not been logged yet, by kind of note and queue name."""
         self._quiet_until = -math.inf
 
-    def due(self, now: float) -> list[DeadLettersDropped]:
+    def due(self, now: float) -> list[TraceEvent]:
         """Return the events to log now."""
         if not self.unreported or now < self._quiet_until:
             return []
-        events = [DeadLettersDropped(*item) for item in self.unreported.items()]
+        events = [_EVENTS[kind](name, count) for (kind, name), count in self.unreported.items()]
         self.unreported.clear()
         self._quiet_until = now + INTERVAL_S
         return events

@@ -179,5 +179,5 @@ class Applied:
     """A warning about the first resource whose events this batch omitted, if any."""
     resyncs: int = 0
     """The number of `resync` events that this batch published."""
-    dropped: list[str] = attrs.field(factory=list)
-    """The names of the queues that deleted dead letters in this batch, once per deleted job."""
+    dropped: list[tuple[str, str]] = attrs.field(factory=list)
+    """A kind of note (`journal.py`) and a queue's name, for each job that it gave up on."""

@@ -53,10 +53,13 @@ LOSSES = frozenset({"lost", "taken", "unclaimed"})
 DELETIONS = frozenset({BULK_DELETION, "deleted"})
 """The kinds of notes that record a deletion, and hold the number of deleted entries."""
 DROPPED = "folkmoot.dropped"
-"""The kind of note with which a queue reports that it has deleted a dead letter.
-
-Such notes are counted through `Applied.dropped`, and are not stored in the journal.
-"""
+"""The kind of note with which a queue reports that it has deleted a dead letter."""
+EXPIRED_JOB = "folkmoot.expired"
+"""The kind of note with which a queue reports that it has deleted an expired job."""
+DEAD_PILE = "folkmoot.dead_pile"
+"""The kind of note with which a queue that keeps many dead letters reports another one."""
+_COUNTED = frozenset({DROPPED, EXPIRED_JOB, DEAD_PILE})
+"""The kinds of notes that go to `Applied.dropped`, and are not stored in the journal."""
 NAME_MAX = 100
 """`explain` returns this many of a resource's latest notes, whatever their kind.
 
@@ -206,13 +209,13 @@ class Journal:
         """
         self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources whose grants were lost most recently."""
-        self.dropped: list[str] = []
-        """The current batch's `Applied.dropped`: a queue's name for each dead letter it deleted."""
+        self.dropped: list[tuple[str, str]] = []
+        """The current batch's `Applied.dropped`."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Add a note to the history of the named resource."""
-        if happening[2] == DROPPED:
-            self.dropped.append(name)
+        if happening[2] in _COUNTED:
+            self.dropped.append((happening[2], name))
             return
         found = self._by_name.get(name)
         if found is None:

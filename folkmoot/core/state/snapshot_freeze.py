@@ -32,7 +32,7 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cause
-from folkmoot.core.state.resources.queue_census import QueueCensus
+from folkmoot.core.state.resources.queue_census import COUNTED_TYPES, QueueCensus
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions.table import Session
 from folkmoot.core.util.disposal import STEP_ITEMS
@@ -86,7 +86,7 @@ class Changes:
             self.clear_resource()
             resource.touched = self.period
             self._note((RecordKind.RESOURCE, resource.id), resource)
-            if resource.type_name == "queue":
+            if resource.type_name in COUNTED_TYPES:
                 self.queues.stale[resource.name] = resource
 
     def touch_record(self, resource: Resource) -> None:
@@ -114,7 +114,7 @@ class Changes:
         self.resources_added += 1
         resource.touched = max(resource.touched, self.period)
         self._changed[RecordKind.RESOURCE, resource.id] = resource
-        if resource.type_name == "queue":
+        if resource.type_name in COUNTED_TYPES:
             self.queues.stale[resource.name] = resource
 
     def remove_session(self, session: Session) -> None:
@@ -125,7 +125,7 @@ class Changes:
         """Note that a resource and its deadlines are about to be removed."""
         self.clear_resource()
         self._remove((RecordKind.RESOURCE, resource.id))
-        if resource.type_name == "queue":
+        if resource.type_name in COUNTED_TYPES:
             self.queues.forget(resource.name)
 
     @property

@@ -23,7 +23,7 @@ from typing import Generic, TypeVar
 
 from folkmoot.core.util.disposal import DeferredFree
 
-K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int])
+K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int], tuple[str, int])
 
 _BUCKET = 512
 _FREED_TOGETHER_MAX = 32

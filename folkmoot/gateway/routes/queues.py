@@ -1,10 +1,12 @@
 """The routes for work queues. Those that acknowledge or fail an item are in `grants.py`."""
 
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
+from fastapi import Query
 from typing_extensions import TypedDict
 
+from folkmoot.core.types import DURATION_MAX_S
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.leases import Options, acquire
 from folkmoot.gateway.schemas import (
@@ -25,6 +27,15 @@ from folkmoot.gateway.schemas import (
 from folkmoot.gateway.values import from_json
 
 router = router_for("queues")
+
+Unique = Annotated[
+    str | None,
+    Query(min_length=1, description="Add nothing if an item with this key waits; return its ID."),
+]
+Expires = Annotated[
+    float | None,
+    Query(gt=0, le=DURATION_MAX_S, description="Seconds within which the item must be taken."),
+]
 
 
 class Queued(TypedDict):
@@ -49,6 +60,14 @@ class QueueState(TypedDict):
     delivered: int
     dead: int
     waiting: int
+    expired: int
+    paused: bool
+
+
+class PauseChanged(TypedDict):
+    """Whether the request changed anything."""
+
+    changed: bool
 
 
 @router.post("/{name}/items")
@@ -59,16 +78,24 @@ async def put_item(
     priority: Priority = 0,
     delay: Delay = None,
     key: str = "",
+    unique: Unique = None,
+    expires: Expires = None,
     fence: Fence = None,
     codec: Codec = None,
 ) -> Queued:
     """Add the body to a queue. Items with the same `key` are delivered one at a time.
 
-    They keep their order, and are not deduplicated.
+    They keep their order. To avoid duplicates, use `unique`.
     """
     queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
     item = await queue.put(
-        from_json(body), priority=priority, delay=delay, key=key, fence=parse_fence(fence)
+        from_json(body),
+        priority=priority,
+        delay=delay,
+        key=key,
+        unique=unique,
+        expires=expires,
+        fence=parse_fence(fence),
     )
     return {"item": item}
 
@@ -95,11 +122,25 @@ async def take_item(
 @router.get("/{name}")
 async def describe_queue(call: Caller, name: Name) -> QueueState:
     """Count a queue's items."""
-    state = await call.cluster.queue(name).describe()
+    state = await call.cluster.queue(name).status()
     return {
         "ready": state.ready,
         "delayed": state.delayed,
-        "delivered": state.delivered,
+        "delivered": state.running,
         "dead": state.dead,
         "waiting": state.waiting,
+        "expired": state.expired,
+        "paused": state.paused,
     }
+
+
+@router.post("/{name}/pause")
+async def pause_queue(call: Caller, name: Name) -> PauseChanged:
+    """Stop delivering a queue's items. They can still be added. Needs the `admin` permission."""
+    return {"changed": await call.cluster.queue(name).pause()}
+
+
+@router.post("/{name}/resume")
+async def resume_queue(call: Caller, name: Name) -> PauseChanged:
+    """Deliver a paused queue's items again. Needs the `admin` permission."""
+    return {"changed": await call.cluster.queue(name).resume()}

@@ -33,12 +33,17 @@ COMMANDS = {
     "multi_map": _KEYS,
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
-        *("revoke", "limit", "folkmoot_configure", "folkmoot_take"),
+        *("revoke", "limit", "folkmoot_configure", "folkmoot_take", "folkmoot_put"),
+        "folkmoot_pause",
     },
     "rate_limiter": {"acquire", "enqueue", "withdraw", "refund", "folkmoot_configure"},
     "read_write_lock": _GRANT | {"acquire", "downgrade", "evict"},
     "registry": _GROUP,
-    "schedule": _GRANT | {"fire", "folkmoot_fire", "begin", "forget"},
+    "schedule": _GRANT
+    | {
+        *("fire", "folkmoot_fire", "begin", "forget", "folkmoot_enrol", "folkmoot_pause"),
+        *("folkmoot_request", "folkmoot_fire_requested", "folkmoot_begin", "folkmoot_fail"),
+    },
     "semaphore": _GRANT | {"acquire", "drain", "keep", "evict", "resize", "folkmoot_configure"},
     "set": _KEYS,
     "sorted_map": _MAP | {"pop_end", "folkmoot_configure"},

@@ -24,6 +24,9 @@ EVERYTHING = 1 << 31
 """The capacity of a read-write lock, all of which a writer takes. Also stands for "no limit"."""
 _TTL_AT = {"lock": 2, "semaphore": 3, "read_write_lock": 3, "schedule": 3}
 """The position of `ttl_ms` among the arguments of the command that requests a grant."""
+_FIRES = "fire", "folkmoot_fire", "folkmoot_fire_requested"
+_BEGINS = "begin", "folkmoot_begin"
+_RELEASES = "release", "folkmoot_fail"
 
 
 class Held(NamedTuple):
@@ -139,7 +142,7 @@ def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
     claims: dict[int, Call] = {}
     is_shared = resource.type_name in ("semaphore", "read_write_lock")
     is_size_fixed = not resource.effective("resize", "folkmoot_configure")
-    calls = resource.effective("acquire", "drain", "campaign", "fire", "folkmoot_fire")
+    calls = resource.effective("acquire", "drain", "campaign", *_FIRES)
     for call in sorted(calls, key=attrgetter("granted_at")):
         if not (token := _token(call)):
             continue
@@ -171,7 +174,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
     for token, claim in claims.items():
         by_request[claim.session, claim.args[0]].append(token)
     unreleased = dict(claims)
-    for call in resource.effective("release", "withdraw", "break_lock", "evict", "resign"):
+    for call in resource.effective(*_RELEASES, "withdraw", "break_lock", "evict", "resign"):
         if call.output == 0:
             continue  # there was nothing to end
         if call.name == "withdraw":
@@ -201,7 +204,10 @@ def _ttl_ends(resource: Resource, claims: dict[int, Call]) -> dict[int, float]:
     """Return the earliest time at which each grant's TTL can end."""
     if (position := _TTL_AT.get(resource.type_name)) is None:
         return {}
-    ends = {token: ttl_end(claim, claim.arg(position)) for token, claim in claims.items()}
+    ends = {
+        token: ttl_end(claim, claim.arg(1 if claim.name == "folkmoot_fire_requested" else position))
+        for token, claim in claims.items()
+    }
     for call in resource.effective("extend"):
         if (token := call.args[0]) in ends:
             ends[token] = min(ends[token], ttl_end(call, call.arg(1)))
@@ -209,7 +215,7 @@ def _ttl_ends(resource: Resource, claims: dict[int, Call]) -> dict[int, float]:
 
 
 def _add_observations(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
-    for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", "begin"):
+    for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", *_BEGINS):
         if _is_known(call, claims):
             part.add(call, _holds, call.args[0])
     # After a hand-over, the receiving session is listed as the holder even before one of its tasks
@@ -233,11 +239,30 @@ def _fire(fired_ms: int, due_ms: int) -> Iterator[int]:
 
 
 def schedule(resource: Resource) -> Iterator[Part]:
-    """Model a schedule: runs never overlap, and each occurrence begins at most once."""
+    """Model a schedule: runs never overlap, and each occurrence or request begins at most once."""
     yield from holders(resource)
     part = Part("occurrences", [0], "fired up to {} ms".format)
-    for call in resource.effective("begin"):
-        part.add(call, _fire, call.args[1])
+    requests = Part(
+        "requested run", [False] if resource.is_new else [False, True], _describe_request
+    )
+    for call in resource.effective(*_BEGINS):
+        if call.arg(3):
+            requests.add(call, _begin_requested)
+        else:
+            part.add(call, _fire, call.args[1])
     for call in resource.effective("forget", DELETED):
         part.add(call, becomes, 0)
+    for call in resource.effective("folkmoot_request", DELETED):
+        requests.add(call, becomes, call.name != DELETED)
     yield part
+    if requests.operations:
+        yield requests
+
+
+def _begin_requested(is_requested: bool) -> Iterator[bool]:
+    if is_requested:
+        yield False
+
+
+def _describe_request(is_requested: bool) -> str:
+    return "a run is requested" if is_requested else "no run is requested"

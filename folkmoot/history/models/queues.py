@@ -69,6 +69,8 @@ def queue(resource: Resource) -> Iterator[Part]:
     deliveries, repetitions = _deliveries(resource)
     puts = {call.output: call for call in resource.effective("put") if call.is_answered}
     possible = {call.args[0] for call in resource.effective("put") if not call.is_answered}
+    # `folkmoot_put` may return the ID of an earlier item, so its own value proves nothing.
+    possible |= {call.args[0] for call in resource.effective("folkmoot_put")}
     items: dict[int, Part] = {}
     for number, put in puts.items():
         items[number] = Part(f"item {number}", [ABSENT], _describe)
@@ -82,6 +84,9 @@ def queue(resource: Resource) -> Iterator[Part]:
         item.add(session_end(call, ttl_end(call, call.arg(2))), _move, token, READY)
     for call, token, number, _ in repetitions:
         items[number].add(call, _move, token, token, rank=token + 1)
+    for call in resource.effective("folkmoot_put"):
+        if call.is_answered and call.output in items:
+            items[call.output].add(call, _move, READY, READY)
     by_token = {one.token: one for one in deliveries}
     by_request: defaultdict[tuple[Session, int], list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
@@ -99,6 +104,19 @@ def queue(resource: Resource) -> Iterator[Part]:
         if call.output and call.args[0] in items:
             items[call.args[0]].add(call, _revoke, call.arg(4, 0))
     yield from items.values()
+    if resource.effective("folkmoot_pause"):
+        yield _pauses(resource, deliveries)
+
+
+def _pauses(resource: Resource, deliveries: list[Delivery]) -> Part:
+    """Return the part that checks that a paused queue delivers nothing."""
+    part = Part("pause", [False] if resource.is_new else [False, True], "paused: {}".format)
+    for call in resource.effective("folkmoot_pause", DELETED):
+        part.add(call, becomes, call.name != DELETED and call.args[0])
+    for one in deliveries:
+        if not one.call.session.is_lease:  # a lease's response may repeat an earlier delivery
+            part.add(one.call, equals, False)
+    return part
 
 
 def _revoke(state: object, token: int) -> Iterator[object]:
@@ -157,11 +175,15 @@ def _order(resource: Resource) -> Part:
         for call in resource.effective("withdraw")
         if call.is_answered and not call.session.is_lease
     }
+    # A pause, or an item that is about to be deleted as expired, holds up the ready items.
+    may_be_held_up = resource.effective("folkmoot_pause") or any(
+        call.args[5] for call in resource.effective("folkmoot_put")
+    )
     for call in resource.effective("take", "folkmoot_take"):
         request, one = call.args[0], _delivery(call)
         # Nonzero if the take is part of a `wait_any`, which may already have finished.
         is_one_of_several = request >> NUMBER_BITS
-        if field(call.output, 0) == 0 and not is_one_of_several:
+        if field(call.output, 0) == 0 and not (is_one_of_several or may_be_held_up):
             part.add(call, equals, 0)
         if one is None:
             still_waits = call.arg(1, True) and (call.session, request) not in withdrawn

@@ -51,6 +51,10 @@ class Item:
     """
     tries_at_return: int = 0
     """The value of `tries` at the last put, failure or retry. Only queries use this field."""
+    unique: str = ""
+    """The key under which no second item is added while this one waits, if any."""
+    expires_at: int = 0
+    """The log time at which the item is deleted if it is waiting. 0 once it has used an attempt."""
 
     def rank(self) -> Rank:
         """Return the item's sort key. The ready item with the lowest key is delivered first."""
@@ -67,6 +71,7 @@ class QueueOrder:
     - `_by_age` holds the due time and ID of each free item. For each key with several items,
       `_behind` holds the number of items after the first.
     - `_held_up` is the part of `_by_age` whose items directly follow a delayed one with their key.
+    - `_unique` holds the unique key and ID of each item that has one, except for dead letters.
     """
 
     def __init__(self) -> None:
@@ -76,6 +81,7 @@ class QueueOrder:
         self._by_age: SortedKeys[tuple[int, int]] = SortedKeys()
         self._held_up: SortedKeys[tuple[int, int]] = SortedKeys()
         self._behind: MutableMapping[str, int] = {}
+        self._unique: SortedKeys[tuple[str, int]] = SortedKeys()
         self.ready_count = 0
         """The size of `_ready`."""
 
@@ -114,6 +120,13 @@ class QueueOrder:
             for rank in self._ready.walk(first):
                 yield rank[2]
 
+    def with_unique(self, unique: str) -> Iterator[int]:
+        """Yield the IDs of the unfinished items that have a unique key, in increasing order."""
+        for found, number in self._unique.walk((unique, 0)):
+            if found != unique:
+                return
+            yield number
+
     def free(self, item: Item) -> None:
         """Mark an item as awaiting delivery. It becomes ready unless an older item has its key."""
         item.is_free = True
@@ -145,6 +158,8 @@ class QueueOrder:
 
     def enter(self, item: Item) -> None:
         """Link an item into the list for its key, if it has one. Call this before `free`."""
+        if item.unique:
+            self._unique.add((item.unique, item.id))
         key = item.key
         if not key:
             return
@@ -174,6 +189,8 @@ class QueueOrder:
         If the item was the oldest in the list and its successor awaits delivery, the successor
         becomes ready.
         """
+        if item.unique:
+            self._unique.remove((item.unique, item.id))
         key, older, newer = item.key, item.older, item.newer
         if not key:
             return

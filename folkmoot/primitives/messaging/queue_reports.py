@@ -29,8 +29,10 @@ class QueueFigures(TypedDict):
     running: int
     delayed: int
     dead: int
-    dead_max: int
+    dead_max: int | None
     dropped: int
+    expired: int
+    paused: bool
     waiting: int
     oldest_ready_ms: int | None
     oldest_running_ms: int | None
@@ -90,8 +92,8 @@ class QueueStatus:
     running: int
     delayed: int
     dead: int
-    dead_max: int
-    """The `dead_letters` setting. Lowering it deletes nothing, so `dead` can be greater."""
+    dead_max: int | None
+    """The `dead_letters` setting, if any. Lowering it deletes nothing, so `dead` can be greater."""
     dropped: int
     """Dead letters that were deleted to stay within `dead_max`. Below feature level 6, each server
     counts them in memory, so a restart can lower this."""
@@ -109,10 +111,15 @@ class QueueStatus:
 
     They are chosen from the running jobs and the first 10,000 delayed jobs to fall due.
     """
+    expired: int = 0
+    """Jobs that were deleted because they had not started within their `expires`."""
+    paused: bool = False
 
     @property
     def reasons(self) -> list[str]:
         """Sentences that explain why ready jobs are not being delivered."""
+        if self.paused:
+            return ["the queue is paused"]
         found = [str(job) for job in self.blockers] if self.blocked else []
         if deliverable := self.ready - self.blocked:
             if self.waiting:
@@ -131,6 +138,9 @@ def status_of(answer: Sequence[Any]) -> QueueStatus:
     counts = "ready", "blocked", "running", "delayed", "dead", "dead_max", "dropped", "waiting"
     return QueueStatus(
         **{name: figures[name] for name in counts},
+        # A server of an earlier release sends neither.
+        expired=figures.get("expired", 0),
+        paused=figures.get("paused", False),
         oldest_ready_age=in_seconds(figures["oldest_ready_ms"]),
         oldest_running_age=in_seconds(figures["oldest_running_ms"]),
         blockers=tuple(

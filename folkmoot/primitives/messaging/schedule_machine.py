@@ -11,18 +11,30 @@ worker sends `fire` with the occurrence's Unix time, and is granted the schedule
 fired only once the holder sends `begin`. This second step is needed because the grant may go to a
 client that has died or has stopped waiting.
 
+From feature level 9, a worker first enrols. That records since when the schedule has had its
+timing, so that a restarted worker can tell a missed occurrence from one that was never due.
+Enrolled sessions are told of a requested run, and compete for it in the same two steps.
+
     commands   fire(request, due_ms, waits) -> token, or 0 if the request waits or is skipped
                folkmoot_fire(request, due_ms, waits, ttl_ms) -> token
                begin(token, due_ms)     forget()     and those of `HeldMachine`
+               folkmoot_enrol(timing, now_ms) -> `Enrolment`
+               folkmoot_request() -> bool     folkmoot_fire_requested(request, ttl_ms) -> token
+               folkmoot_begin(token, due_ms, now_ms, is_requested)     folkmoot_fail(token, error)
+               folkmoot_pause(is_paused, now_ms) -> bool
     queries    describe()
     events     grants and ejections, as described in `base/grant_queue.py`
+               requested, to the enrolled sessions
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, NotRequired
 
+import attrs
+
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConditionFailed
 from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
 from folkmoot.core.state.contract.signature import Index, Milliseconds, Request
@@ -35,13 +47,49 @@ from folkmoot.core.state.machine import (
     operates,
     query,
 )
-from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState
+from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, Label
+from folkmoot.primitives.base.grant_queue import Claim
+from folkmoot.primitives.messaging.queue_machine import CONTROLS_LEVEL
+
+REQUESTED = "requested"
+Enrolment = tuple[int | None, int, bool]
+"""The Unix time in ms after which occurrences count as missed, the last occurrence that fired, and
+whether a run is requested.
+
+The first is None if the schedule last fired without a record of its timing.
+"""
+RunRow = tuple[int, int, int, str]
+"""A run's due time and start as Unix times, its duration, all in ms, and its error or ""."""
 
 
 class ScheduleState(HeldState):
-    """The answer of a schedule's `describe`."""
+    """The answer of a schedule's `describe`. An earlier release sends only `fired_ms`."""
 
     fired_ms: int
+    paused: NotRequired[bool]
+    requested: NotRequired[bool]
+    last_run: NotRequired[RunRow | None]
+
+
+@lazy_attrs.define
+class _Controls:
+    """The state that feature level 9 adds. A snapshot has it only if it differs from this."""
+
+    timing: int = 0
+    """The checksum of the timing with which a worker last enrolled, or 0."""
+    since_ms: int = 0
+    """When a worker first enrolled with that timing, in Unix time."""
+    epoch: int = 0
+    """The `Context.epoch` of the last enrolment."""
+    is_paused: bool = False
+    resumed_ms: int = 0
+    """When the last pause ended, in Unix time. Earlier occurrences no longer fire."""
+    is_requested: bool = False
+    running: tuple[int, int, int, int] | None = None
+    """The token, due time, Unix start time and starting log time of the current run."""
+    last_run: RunRow | None = None
+    workers: list[int] = attrs.field(factory=list)
+    """The enrolled sessions."""
 
 
 class ScheduleMachine(HeldMachine):
@@ -54,7 +102,11 @@ class ScheduleMachine(HeldMachine):
         super().__init__(config)
         self._fired_ms = 0
         self._begun = 0
-        """The token of the last job that has begun."""
+        """The token of the last job that has begun for an occurrence.
+
+        A requested run does not count, so `fire` never skips an occurrence because of one.
+        """
+        self._controls = _Controls()
 
     @command
     def fire(self, context: Context, request: Request, due_ms: Index, waits: bool = False) -> int:
@@ -62,7 +114,8 @@ class ScheduleMachine(HeldMachine):
 
         If a job is running, the request is queued if `waits` is true, and otherwise the occurrence
         is skipped in all processes. Raises ConditionFailed if this or a later occurrence has fired,
-        or if it would be skipped for a holder that has not begun or may be dead.
+        if it falls into a pause, or if it would be skipped for a holder that has not begun or may
+        be dead.
         """
         return self._fire(context, request, due_ms, waits=waits, ttl_ms=0)
 
@@ -104,6 +157,116 @@ class ScheduleMachine(HeldMachine):
     def _check_new(self, due_ms: int) -> None:
         if due_ms <= self._fired_ms:
             raise ConditionFailed("this occurrence has fired, or a later one", self._fired_ms)
+        if self._controls.is_paused or due_ms <= self._controls.resumed_ms:
+            passed_ms = max(due_ms, self._controls.resumed_ms)
+            raise ConditionFailed("this occurrence falls into a pause", passed_ms)
+
+    @command
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_enrol(self, context: Context, timing: Index, now_ms: Index) -> Enrolment:
+        """Record that the calling session runs the job, with the timing that has this checksum."""
+        context.accept()
+        controls = self._controls
+        is_restored = controls.epoch != context.epoch
+        has_record = controls.timing or controls.is_paused or controls.resumed_ms
+        is_unrecorded = self._fired_ms > 0 and not (has_record or is_restored)
+        if is_restored or timing != controls.timing:
+            controls.timing, controls.since_ms, controls.epoch = timing, now_ms, context.epoch
+        if context.session not in controls.workers:
+            controls.workers.append(context.session)
+        since_ms = now_ms if controls.is_paused else max(controls.since_ms, controls.resumed_ms)
+        return None if is_unrecorded else since_ms, self._fired_ms, controls.is_requested
+
+    @command
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_request(self, context: Context) -> bool:
+        """Request a run outside the timing. Return False if a requested run has yet to begin."""
+        context.accept()
+        if self._controls.is_requested:
+            return False
+        self._controls.is_requested = True
+        context.note("run requested", context.session)
+        context.publish(self._controls.workers, REQUESTED)
+        return True
+
+    @command
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_fire_requested(
+        self, context: Context, request: Request, ttl_ms: Milliseconds
+    ) -> int:
+        """Request the grant for the requested run, and wait for it if a job is running."""
+        self._check_requested()
+        if not context.lives(context.session, request):
+            return 0
+        return self.claim(context, request, None, ttl_ms=ttl_ms)
+
+    def _check_requested(self) -> None:
+        if not self._controls.is_requested:
+            raise ConditionFailed("the requested run has begun", self._fired_ms)
+
+    @command
+    @frees
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_begin(
+        self, context: Context, token: int, due_ms: Index, now_ms: Index, is_requested: bool
+    ) -> None:
+        """Begin an occurrence or the requested run. Its outcome is recorded when the grant ends."""
+        if is_requested:
+            self._held(context, token)
+            self._check_requested()
+            context.accept()
+            self._controls.is_requested = False
+        else:
+            self.begin(context, token, due_ms)
+        self._controls.running = token, due_ms, now_ms, context.time
+
+    @command
+    @frees
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_fail(self, context: Context, token: int, error: Label) -> None:
+        """Release the grant, and record that its run has failed."""
+        claim = self._held(context, token)
+        context.accept()
+        self._end_run(context, token, error or "failed")
+        self._end(context, claim)
+
+    def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
+        """Record the outcome of a run whose grant has ended, and notify watchers."""
+        for claim in claims:
+            error = "" if cause == "released" else "cut off: its worker was lost or silent"
+            self._end_run(context, claim.token, error)
+        super().freed(context, claims, cause)
+
+    def _end_run(self, context: Context, token: int, error: str) -> None:
+        controls = self._controls
+        if controls.running is not None and controls.running[0] == token:
+            _, due_ms, started_ms, since = controls.running
+            controls.running = None
+            controls.last_run = due_ms, started_ms, context.time - since, error
+
+    @command
+    @operates
+    @needs_level(CONTROLS_LEVEL)
+    def folkmoot_pause(self, context: Context, is_paused: bool, now_ms: Index) -> bool:
+        """Stop or resume the occurrences. Return whether that changed anything."""
+        context.accept()
+        if is_paused == self._controls.is_paused:
+            return False
+        self._controls.is_paused = is_paused
+        if not is_paused:
+            self._controls.resumed_ms = now_ms
+        context.note("paused" if is_paused else "resumed", context.session)
+        return True
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """Remove the session's enrolment and claims."""
+        if session in self._controls.workers:
+            self._controls.workers.remove(session)
+        super().session_ended(context, session)
+
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Estimate the events of a command as one for each subscriber and enrolled session."""
+        return super().events_of(name, args) + len(self._controls.workers)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Do nothing: a running occurrence cannot be transferred to another session."""
@@ -116,27 +279,52 @@ class ScheduleMachine(HeldMachine):
         If a wrong clock has recorded a future occurrence, no earlier one can fire until this runs.
         """
         context.accept()  # this command cannot fail, so it never aborts a transaction
-        self._fired_ms = 0
+        self._fired_ms = self._controls.timing = self._controls.resumed_ms = 0
 
     @query
     def describe(self, context: QueryContext) -> ScheduleState:
         """Return the last occurrence that fired, with the schedule's holder and waiters."""
-        return {**self.parties(context), "fired_ms": self._fired_ms}
+        return {
+            **self.parties(context),
+            "fired_ms": self._fired_ms,
+            "paused": self._controls.is_paused,
+            "requested": self._controls.is_requested,
+            "last_run": self._controls.last_run,
+        }
+
+    @property
+    def folkmoot_is_paused(self) -> bool:
+        """Whether the schedule is paused, for monitoring."""
+        return self._controls.is_paused
+
+    @property
+    def folkmoot_last_error(self) -> str:
+        """The error of the last run, or an empty string, for monitoring."""
+        return self._controls.last_run[3] if self._controls.last_run else ""
 
     @property
     def folkmoot_can_repeat(self) -> bool:
-        """Whether a run is recorded, so that after a restore a later one would appear missed."""
-        return self._fired_ms > 0
+        """Whether a run is requested, which would happen again if this state were restored."""
+        return self._controls.is_requested
 
     def is_empty(self) -> bool:
-        """Return whether the schedule has no recorded occurrence and no claims."""
-        return not self._fired_ms and super().is_empty()
+        """Return whether the schedule has no record of any kind, and no claims."""
+        return not self._fired_ms and self._controls == _Controls() and super().is_empty()
 
     def state(self) -> Any:
-        """Return the last occurrence, the token of the last job that began, and the claims."""
-        return [self._fired_ms, self._begun, super().state()]
+        """Return the last occurrence, the last token that began, the claims and the controls."""
+        state = [self._fired_ms, self._begun, super().state()]
+        if self._controls != _Controls():
+            state.append(attrs.astuple(self._controls))
+        return state
 
     def load(self, data: Any) -> None:
         """Restore the data that `state` returned."""
-        self._fired_ms, self._begun, grants = data
+        self._fired_ms, self._begun, grants, *controls = data
         super().load(grants)
+        if controls:
+            # A codec returns tuples as lists.
+            self._controls = restored = _Controls(*controls[0])
+            restored.running = restored.running and (*restored.running,)
+            restored.last_run = restored.last_run and (*restored.last_run,)
+            restored.workers = [*restored.workers]

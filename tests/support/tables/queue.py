@@ -16,9 +16,12 @@ from tests.support.tables import Operation, Table
 def operations(random: Random, number: int) -> list[Operation]:
     request, value = random.randrange(1, 9), random.choice([b"x", b"y", b"long" * 20])
     delay, key = random.choice([0, 0, 3, 9]), random.choice(["", "", "k", "l"])
+    unique = random.choice(["", "u", "v"])
     settings = {random.choice(["size", "attempts", "dead_letters"]): random.choice([2, 6])}
     return [
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
+        *[("folkmoot_put", [value, 0, delay, key, unique, random.choice([0, 2, 30])])] * 3,
+        ("folkmoot_pause", [random.random() < 0.25]),
         *[("take", [request])] * 4,
         ("take", [request, False]),
         ("folkmoot_take", [request, True, random.choice([1, 20])]),
@@ -70,6 +73,14 @@ async def use(cluster: Any, other: Any) -> None:
             await its.get(timeout=0)
     assert await its.get(timeout=30) == "x2"
 
+    assert await its.pause()
+    once = await mine.put("once", unique="u", expires=600)
+    assert await its.put("twice", unique="u") == once
+    with pytest.raises(folkmoot.WouldBlock):
+        await mine.get(timeout=0)
+    assert await its.resume()
+    assert await mine.get(timeout=30) == "once"
+
     async def put_later() -> None:
         await other.queue("q", str, attempts=2).put("later")
 
@@ -85,17 +96,28 @@ async def wait(cluster: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"take", "folkmoot_take", "ack", "nack", "withdraw", "discard", "discard_dead", "revoke"},
+    frees={
+        "folkmoot_pause",
+        "take",
+        "folkmoot_take",
+        "ack",
+        "nack",
+        "withdraw",
+        "discard",
+        "discard_dead",
+        "revoke",
+    },
     filling=[("put", [b"x"])],
     idle=[
         ("folkmoot_configure", [{}]),
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
         ("discard_dead", [1]),
         ("revoke", [1, "fail"]),
+        ("folkmoot_pause", [False]),
         ("take", [0]),
         ("folkmoot_take", [0, False, 9]),
     ],
-    acts={"put", "limit"},
+    acts={"put", "folkmoot_put", "limit"},
     configs=[{"attempts": 2, "size": 5}, {}],
     use=use,
     wait=wait,

@@ -29,7 +29,7 @@ from folkmoot.core.state.machine import declared_action
 ADMIN_WORK = 100
 """The cost of one admin request, in the work units of serving/backlog.py."""
 _OPERATIONS: Mapping[type, str] = {
-    StatusReport: "status history metrics report count_queues queues largest_queues",
+    StatusReport: "status history metrics report count_queues queues largest_queues flagged_jobs",
     SessionRequests: "sessions request_rates owners lease explain report_loss",
     MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
@@ -52,6 +52,7 @@ _UNAUDITED = frozenset(
         "owners",
         "lease",
         "largest_queues",
+        "flagged_jobs",
         "snapshot_read",
         "snapshot_end",
     }

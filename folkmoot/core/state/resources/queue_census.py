@@ -1,4 +1,4 @@
-"""Cached figures of all queues, so that monitoring reads only the queues that have changed.
+"""Cached figures of all queues and schedules, so that monitoring reads only the changed ones.
 
 Pure: no I/O, no clock, no randomness. This is not replicated state.
 
@@ -23,7 +23,10 @@ AGES = "ready_age", "running_age", "blocked_age"
 
 `_blocked_ms` defines "blocked_age".
 """
-_TALLIES = *COUNTS, "dropped"
+_TALLIES = *COUNTS, "dropped", "expired", "dead_max"
+FIGURES = _TALLIES + AGES
+COUNTED_TYPES = "queue", "schedule"
+FLAGS = "paused_queues", "paused_schedules", "failed_schedules"
 
 
 class QueueCensus:
@@ -36,13 +39,17 @@ class QueueCensus:
     def __init__(self) -> None:
         self.stale: dict[str, Resource] = {}
         """The queues that have changed since they were counted, in order of their first change."""
-        self._columns: dict[str, dict[str, int]] = {figure: {} for figure in _TALLIES + AGES}
+        self._columns: dict[str, dict[str, int]] = {figure: {} for figure in FIGURES}
+        self.flagged: dict[str, dict[str, str]] = {flag: {} for flag in FLAGS}
+        """For each flag, the names that it applies to. A failed schedule's value is its error."""
 
     def forget(self, name: str) -> None:
         """Remove a queue's figures."""
         self.stale.pop(name, None)
         for column in self._columns.values():
             column.pop(name, None)
+        for names in self.flagged.values():
+            names.pop(name, None)
 
     def refresh(self, count_max: int, now_ms: int) -> int:
         """Count up to `count_max` stale queues, and return how many. Call it between batches."""
@@ -52,7 +59,10 @@ class QueueCensus:
             machine: Any = resource.machine
             if is_built_in(type(machine)):  # neither broken, nor a custom type named "queue"
                 resource.touched = 0
-                self._store(resource.name, machine, now_ms)
+                if resource.type_name == "queue":
+                    self._store(resource.name, machine, now_ms)
+                else:
+                    self._store_schedule(resource.name, machine)
         return len(resources)
 
     def totals(self) -> dict[str, int]:
@@ -81,6 +91,8 @@ class QueueCensus:
     def _store(self, name: str, machine: Any, now_ms: int) -> None:
         figures = machine.figures(now_ms)
         blocked_ms = _blocked_ms(figures, machine.held_up_ms(now_ms))
+        if figures["paused"]:
+            self.flagged["paused_queues"][name], blocked_ms = "", None
         for figure in _TALLIES:
             if figures[figure]:
                 self._columns[figure][name] = figures[figure]
@@ -88,6 +100,12 @@ class QueueCensus:
         for figure, age_ms in zip(AGES, ages_ms, strict=True):
             if age_ms is not None:
                 self._columns[figure][name] = age_ms - now_ms
+
+    def _store_schedule(self, name: str, machine: Any) -> None:
+        if machine.folkmoot_is_paused:
+            self.flagged["paused_schedules"][name] = ""
+        if error := machine.folkmoot_last_error:
+            self.flagged["failed_schedules"][name] = error
 
 
 def _blocked_ms(figures: Mapping[str, Any], by_delay_ms: int | None) -> int | None:
