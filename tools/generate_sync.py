@@ -62,6 +62,7 @@ SYNC_NAMES = {
     "special_cases": [
         "DoubleBarrierBase",
         "acquire_lock",
+        "get_or_compute",
         "hold_lock",
         "modify_key",
         "schedule_worker",
@@ -103,6 +104,7 @@ BY_HAND = {
     "Held.release": "release_through(self, grant)",
     "Lock.acquire": "acquire_lock(self, ...)",
     "Lock.hold": "hold_lock(self, ...)",
+    "Map.get_or_compute": "get_or_compute(self, ...)",
     "Map.modify": "modify_key(self, ...)",
     "Queue.worker": "Worker(self, function, (concurrency, ttl, grace))",
     "Schedule.worker": "schedule_worker(self, ...)",
@@ -130,6 +132,7 @@ DIRECT = {
     **dict.fromkeys(["Map.set", "Map.create", "Value.set", "Set.add"], "lease is None"),
     **dict.fromkeys(["Map.delete", "Map.touch", "Map.replace"], "if_value is _UNSET"),
     "Value.delete": "if_value is _UNSET",
+    "RateLimiter.acquire_nowait": "self._counterpart._takes_at_once",
     **dict.fromkeys(
         [
             *(f"Map.{name}" for name in ("get", "entry", "contains", "size", "pop", "get_and_set")),
@@ -137,6 +140,7 @@ DIRECT = {
             *(f"Counter.{name}" for name in ("get", "add", "get_and_add", "set")),
             *("Counter.compare_and_set", "CounterMap.add", "Queue.put", "Topic.publish"),
             *("Set.discard", "Set.contains", "Set.size"),
+            "RateLimiter.allowance",
         ],
         "",
     ),
@@ -235,6 +239,7 @@ class Writer:
             '"""',
             "",
             "# ruff: noqa: A002 - argument names are checked in the asynchronous classes",
+            "# ruff: noqa: SLF001 - each class stands for its asynchronous counterpart",
             "",
             "from __future__ import annotations",
             "",

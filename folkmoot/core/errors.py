@@ -22,6 +22,7 @@ message names the thing, the value, and what to do.
 from __future__ import annotations
 
 import copy
+import math
 import re
 from collections.abc import Callable
 from typing import Any, ClassVar, Literal, cast
@@ -82,6 +83,27 @@ class WouldBlock(FolkmootError):
     code = "would_block"
     retry_after: float | None = None
     """Seconds until a retry can succeed. Set by rate limiters, otherwise `None`."""
+
+
+class RateLimited(WouldBlock):
+    """A rate limiter has too few permits. None was used."""
+
+    code = "rate_limited"
+    retry_after: float = 0.0
+    """Seconds until the permits are available."""
+    allowance: Any
+    """An `Allowance`, with the limiter's name, its limit, and the permits that remain."""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The HTTP headers for a 429 response: `Retry-After`, and those of `allowance`."""
+        return {"Retry-After": str(math.ceil(self.retry_after)), **self.allowance.headers}
+
+
+class ComputeFailed(FolkmootError):
+    """The function failed in another caller of `Map.get_or_compute()`, whose value was awaited."""
+
+    code = "compute_failed"
 
 
 class ConfigError(UsageError):

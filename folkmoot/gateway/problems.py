@@ -43,13 +43,14 @@ _LIMIT_ADVICE = (
     (
         re.compile(r"requested permits=(\d+), but the size is (\d+);.*"),
         400,
-        r"count=\1 exceeds the size, \2: ask for fewer, or raise it with `folkmoot configure`",
+        r"count=\1 exceeds the size, \2: ask for fewer, or raise `permits`",
     ),
     (
         re.compile(r"requested (\d+) permits, but burst=(\d+);.*"),
         400,
-        r"count=\1 exceeds the burst, \2: ask for fewer, or raise it with `folkmoot configure`",
+        r"count=\1 exceeds the burst, \2: ask for fewer, or raise `burst`",
     ),
+    (re.compile(r"(requested \d+ permits, but the quota .*)"), 400, r"\1"),
     (re.compile(r"(this transaction may .*)"), 400, r"\1"),
     (re.compile(r"with limit\(\)"), 429, "with `folkmoot configure`"),
 )
@@ -135,6 +136,8 @@ def _problem_of(error: Exception) -> Problem:
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
         case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
             return invalid(f"{found[1]} value: {_CODEC_ADVICE[found[2]]}")
+        case folkmoot.RateLimited():
+            return rate_limited(error)
         case folkmoot.LimitExceeded():
             return _limit_exceeded(str(error), error.code)
         case folkmoot.FolkmootError():
@@ -148,6 +151,13 @@ def _limit_exceeded(detail: str, code: str) -> Problem:
         if pattern.search(detail):
             return Problem(status, code, pattern.sub(advice, detail))
     return Problem(429, code, detail)
+
+
+def rate_limited(error: folkmoot.RateLimited) -> Problem:
+    """Return the problem for permits that are not available."""
+    name, wait_s = error.allowance.name, error.retry_after
+    detail = f"rate limiter {name!r} has too few permits: retry in {wait_s:g} s"
+    return Problem(429, error.code, detail, retry_after=wait_s, headers=error.headers)
 
 
 def no_route(allowed: str) -> Problem:

@@ -21,7 +21,7 @@ _LOGGED_MAX = 1024
 
 
 class SettingsReporter:
-    """Reads a resource's settings for responses, and warns if a caller asked for different ones.
+    """Reads a resource's settings for responses, and warns if a caller's retention is not used.
 
     It warns once per resource, for at most `_LOGGED_MAX` resources.
     """
@@ -30,7 +30,7 @@ class SettingsReporter:
         self._logged: set[str] = set()
 
     async def after(
-        self, acquisition: Awaitable[T], resource: _Resource, **requested: float | None
+        self, acquisition: Awaitable[T], resource: _Resource, **retention: float | None
     ) -> tuple[T, EffectiveSettings]:
         """Await `acquisition`, and return its result with the resource's actual settings.
 
@@ -41,9 +41,9 @@ class SettingsReporter:
             result = await acquisition
         except Problem as problem:
             if problem.status < 500:
-                problem.document["settings"] = await self._read(resource, requested)
+                problem.document["settings"] = await self._read(resource, retention)
             raise
-        return result, await self._read(resource, requested)
+        return result, await self._read(resource, retention)
 
     async def _read(
         self, resource: _Resource, requested: dict[str, float | None]

@@ -26,7 +26,8 @@ _CLAIMS = (
     *("fire", "folkmoot_fire", "folkmoot_fire_requested"),
 )
 _REQUEST_AT = {
-    **dict.fromkeys((*_CLAIMS, "enqueue", "wait", "wait_for", "enter", "leave"), 0),
+    **dict.fromkeys((*_CLAIMS, "wait", "wait_for", "enter", "leave"), 0),
+    **dict.fromkeys(("enqueue", "folkmoot_enqueue"), 0),
     **dict.fromkeys(("consume", "resume"), 1),
 }
 """For each command that may wait, the position of the request number among its arguments. The event

@@ -166,8 +166,8 @@ class FileRecorder:
         fields = self._where(operation.target)
         is_modelled = self._is_modelled(operation.target)
         fields["input"] = [name, *args] if is_modelled else [name]
-        if is_modelled and operation.target.config:
-            fields["config"] = operation.target.config
+        if is_modelled and operation.arguments:
+            fields["config"] = operation.arguments
         if fence:
             fields |= _scope(fence[0])
         return fields

@@ -7,10 +7,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
-from folkmoot.core.types import Duration
-from folkmoot.primitives.base.options import Fence, Timestamp
+from folkmoot.core.client.deadline import LAST_ANSWER_S
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.options import Fence, Timestamp, time_to_live
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.locking.lock import Lock
@@ -18,7 +19,7 @@ from folkmoot.primitives.maps.map import Deletion, Map
 from folkmoot.primitives.messaging.schedule import Schedule, ScheduleSlot
 from folkmoot.sync.grants.classes import Firing, Grant
 from folkmoot.sync.grants.context_managers import Guarded
-from folkmoot.sync.grants.functions import call_here
+from folkmoot.sync.grants.functions import call_here, finished_answer
 from folkmoot.sync.grants.obtaining import LockRequest, obtain
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
@@ -27,6 +28,7 @@ from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import run_later
 
 V = TypeVar("V")
+_ABSENT = object()
 
 
 def acquire_lock(
@@ -82,6 +84,27 @@ def modify_key(
     modify, compute = proxy._async._modify, call_here(function)
     options = attempts, fence, keep_unknown, ttl, expires_at
     return proxy._run(lambda: modify(key, compute, *options, timeout=timeout))
+
+
+def get_or_compute(
+    proxy: Proxy[Map[V]],
+    key: str,
+    function: Callable[[], Any],
+    *,
+    ttl: Duration | None,
+    timeout: Duration | None,
+) -> V:
+    """Implement `Map.get_or_compute()`. The function runs in the calling thread."""
+    # A hit needs only the read, which can bypass the event loop.
+    if callable(function):
+        time_to_live(ttl, None)
+        read_s = None if timeout is None else max(seconds(timeout), LAST_ANSWER_S)
+        found = proxy._run_method(lambda target: target.get(key, _ABSENT, timeout=read_s))
+        if found is not _ABSENT:
+            return cast("V", found)
+    compute = partial(call_here(lambda _: finished_answer(function, function())), None)
+    implementation = proxy._async._get_or_compute
+    return proxy._run(lambda: implementation(key, function, compute, ttl, timeout=timeout))
 
 
 def schedule_worker(

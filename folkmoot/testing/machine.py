@@ -26,6 +26,7 @@ from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import caller_line
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.applying.answers import carry, carry_error
 from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.applying.context_checks import check_note, check_work, pack_event
@@ -388,7 +389,7 @@ class MachineHarness:
 
     def folkmoot_end_overrides(self) -> dict[str, Any]:
         """Return the configuration that the machine was created with."""
-        return dict(self._config)
+        return dict(self.config)
 
     def folkmoot_was_released(self, session: int) -> bool:
         """Return `False`: the harness treats the end of every session as the loss of a holder.

@@ -39,7 +39,7 @@ class ExitCode(enum.IntEnum):
     """The disk failed or holds damaged data, and the server stopped; or a write was refused because
     the cluster is low on disk space."""
     NOT_GRANTED = 75
-    """The lock or the leadership was not granted in time; the command was not run."""
+    """The lock, the leadership or the permits were not granted in time; the command was not run."""
     PROTOCOL = 76
     """The server does not speak this protocol version, or belongs to another cluster."""
     DENIED = 77
@@ -160,6 +160,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
         ExitCode.NOT_GRANTED,
         "`folkmoot inspect NAME` shows the permit holders and waiters",
     ),
+    (errors.RateLimited, ExitCode.NOT_GRANTED, "no permit was used: pass --wait to wait for them"),
     (
         errors.TaskTimeout,
         ExitCode.NOT_GRANTED,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
 
 
-def _integer(text: str) -> int:
+def parse_integer(text: str) -> int:
+    """Parse a whole number, or raise ValueError."""
     try:
         return int(text)
     except ValueError:
@@ -49,18 +50,18 @@ def _bounds(text: str) -> tuple[int | None, ...] | None:
         return None
     if text.count(",") != 1:
         raise ValueError("expected LOW,HIGH, such as 0,100 or 0,none")
-    return tuple(None if _is_none(end) else _integer(end) for end in text.split(","))
+    return tuple(None if _is_none(end) else parse_integer(end) for end in text.split(","))
 
 
 PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
     "counter": {"bounds": _bounds},
     "lock": {"lock_delay": parse_duration},
-    "map": {"history": _integer, "history_bytes": parse_size},
-    "queue": {"size": _integer, "attempts": _integer, "dead_letters": _integer},
-    "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": _integer},
-    "semaphore": {"permits": _integer},
-    "sorted_map": {"history": _integer, "history_bytes": parse_size},
-    "topic": {"count": _integer, "bytes": parse_size, "age": _age},
+    "map": {"history": parse_integer, "history_bytes": parse_size},
+    "queue": {"size": parse_integer, "attempts": parse_integer, "dead_letters": parse_integer},
+    "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": parse_integer},
+    "semaphore": {"permits": parse_integer},
+    "sorted_map": {"history": parse_integer, "history_bytes": parse_size},
+    "topic": {"count": parse_integer, "bytes": parse_size, "age": _age},
 }
 """For each type, the keyword arguments of its `configure()`."""
 
@@ -75,11 +76,14 @@ PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
     metavar="TYPE",
     help="Create the resource with this type if it does not exist.",
 )
+@click.option("--reset", is_flag=True, help="Undo all changes, so that arguments apply again.")
 @click.pass_obj
-def configure(options: Options, name: str, assignments: Sequence[str], kind: str | None) -> int:
+def configure(
+    options: Options, name: str, assignments: Sequence[str], kind: str | None, *, reset: bool
+) -> int:
     """Show or change the settings of the resource NAME.
 
-    Changes apply to all clients and last until the resource is deleted. Prints the resulting
+    Changes override the arguments of all clients, until --reset. Prints the resulting
     settings, with durations in seconds. Exits with 1 if the resource does not exist.
 
     \b
@@ -93,11 +97,17 @@ def configure(options: Options, name: str, assignments: Sequence[str], kind: str
     """
     from folkmoot.cli.common.connect import with_cluster
 
+    if reset and assignments:
+        raise click.UsageError("--reset takes no SETTING=VALUE: run the command twice")
+
     async def use(cluster: Cluster) -> int:
         try:
             proxy, changes = await _open(cluster, name, kind, assignments, options.timeout)
             if changes:
                 await proxy.configure(**changes, timeout=options.timeout)
+                options.applied = "yes"
+            elif reset:
+                await proxy.reset_settings(timeout=options.timeout)
                 options.applied = "yes"
         except ConfigError as error:  # an argument is wrong, not the configuration file
             raise UsageError(str(error)) from None
@@ -142,13 +152,20 @@ async def _open(
 
 
 def _parse(kind: str, assignments: Sequence[str]) -> dict[str, object]:
-    parsers, changes = PARSERS[kind], dict[str, object]()
+    return parse_assignments(PARSERS[kind], assignments, f"a {kind}")
+
+
+def parse_assignments(
+    parsers: Mapping[str, Callable[[str], object]], assignments: Sequence[str], owner: str
+) -> dict[str, Any]:
+    """Parse words of the form SETTING=VALUE. `owner` names what has these settings."""
+    changes: dict[str, Any] = {}
     for assignment in assignments:
         setting, equals, text = assignment.partition("=")
         setting = setting.replace("-", "_")
         if not equals or setting not in parsers:
             known = ", ".join(parsers)
-            raise UsageError(f"{assignment!r}: expected SETTING=VALUE; a {kind} has {known}")
+            raise UsageError(f"{assignment!r}: expected SETTING=VALUE; {owner} has {known}")
         if setting in changes:
             raise UsageError(f"{setting} is given twice: pass it once")
         try:

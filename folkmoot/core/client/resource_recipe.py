@@ -23,7 +23,7 @@ class ResourceRecipe:
         """Describe a handle."""
         target = handle.target
         return cls(
-            target.name, target.type_name, target.type_version, target.config, handle.machine
+            target.name, target.type_name, target.type_version, handle.arguments, handle.machine
         )
 
     def __call__(self, cluster: Any) -> Any:

@@ -3,7 +3,7 @@
 A background server and its clients share one host, so a power failure that loses a lock's grant
 also ends its holder. Lock commands may therefore stay in an unsynced tail of the log. Each client
 holds a receipt, a file lock that shows a later server how far the log must reach while that client
-is alive.
+is alive. A rate limiter's refusals may stay there too, because they change nothing.
 
 docs/internals/unsynced.md has the safety argument, and the reason for each condition here. The
 server and the simulator share this module.
@@ -21,6 +21,7 @@ from folkmoot.core.protocol.lease_scope import acts_for_lease
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.server.refusals import is_quiet_limiter, without_refusals
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.resources.directory import TOGETHER
@@ -142,7 +143,7 @@ class UnsyncedTail:
             return False
         has_commands = False  # a store that uses no locks never gets a tail
         for group in write.batches[0].groups:
-            if group.kind == Kind.COMMANDS and self._are_lock_commands(group):
+            if group.kind == Kind.COMMANDS and self._is_covered_group(group, write.batches[0]):
                 has_commands = True
             elif group.kind != Kind.KEEP_ALIVE:
                 return False
@@ -152,12 +153,15 @@ class UnsyncedTail:
             and level_of(self._member.multiplexer.levels, PROGRAM) >= TAIL_LEVEL
         )
 
-    def _are_lock_commands(self, group: Group) -> bool:
+    def _is_covered_group(self, group: Group, batch: Batch) -> bool:
+        if group.decoded is None:
+            return False
+        session = COMMANDS_HEADER.unpack_from(group.payload)[0]
+        others = without_refusals(self._member.multiplexer, group.decoded, session, batch.log_time)
         return (
-            group.decoded is not None
-            and self._has_built_in_lock
-            and all(map(self._is_lock_command, group.decoded))
-            and self._is_covered(COMMANDS_HEADER.unpack_from(group.payload)[0])
+            (self._has_built_in_lock or not others)
+            and all(map(self._is_lock_command, others))
+            and self._is_covered(session)
         )
 
     def _is_lock_command(self, operation: list[Any]) -> bool:
@@ -174,7 +178,8 @@ class UnsyncedTail:
             return self._is_covered_lock(directory.resources.get(reference))
         if name in ("close", "confirm_grant"):
             ids = args[0] if name == "close" else args[:1]
-            return all(map(self._is_covered_lock, map(directory.resources.get, ids)))
+            resources = map(directory.resources.get, ids)
+            return all(self._is_covered_lock(one) or is_quiet_limiter(one) for one in resources)
         return bool(name == TOGETHER)  # a transaction's commands follow, and are checked too
 
     def _is_covered_lock(self, resource: Resource | None) -> bool:
@@ -182,7 +187,7 @@ class UnsyncedTail:
             resource is not None
             and resource.type_name == _LOCK
             and resource.fault is None
-            and not resource.machine.folkmoot_config()[_DELAY]
+            and not (resource.is_contested or resource.machine.folkmoot_may_delay)  # type: ignore[attr-defined]
             and resource.machine.stays_until <= self._member.multiplexer.index
             and all(map(self._is_covered, resource.sessions - self._covered))
         )

@@ -10,7 +10,7 @@ becomes an ordinary one, and retries, errors and timeouts are handled as for any
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -220,6 +220,8 @@ class LentCommand(LentRequest):
             partial(setattr, target, "is_refused", False),
             *self._loan.core.targets.learning(target, self.resource_id),
         ]
+        if (arguments := self._command.arguments) != target.carried:
+            changes += [partial(setattr, target, name, arguments) for name in ("config", "carried")]
         if record:
             if (learn := _learning_codec(target, record[0], self.index)) is None:
                 return False
@@ -251,6 +253,7 @@ class LentRead(LentRequest):
         loan: SessionLoan,
         progress: Progress,
         target: Target,
+        arguments: Mapping[str, Any],
         body: bytes,
         consistency: Consistency,
         at_least: int,
@@ -258,7 +261,7 @@ class LentRead(LentRequest):
         """Build the frame. Raises NeedsLoop if it is too large."""
         self._loan, self._before, self._target = loan, progress, target
         self._asks_codec = not target.known and target.takes_claims
-        operation = target.head(fenced=False) + body
+        operation = target.head(arguments, fenced=False) + body
         # PARTS_MIN limits the number of lists, dicts and dict entries. Each takes at least one
         # byte, so checking the body's length avoids counting them.
         if len(operation) > loan.bytes_max or len(body) > PARTS_MIN:

@@ -59,7 +59,7 @@ class Query(SentOperation):
         """Return the encoded resource reference that precedes `body`."""
         self.asks_codec = not self.target.known and self.target.takes_claims
         self.resource_id = self.target.id
-        return self.target.head(fenced=False)
+        return self.target.head(self.arguments, fenced=False)
 
 
 @lazy_attrs.define
@@ -166,7 +166,8 @@ class Reads:
         chunks: list[list[Query]] = []
         size_bytes = free_slots = 0
         for query in queries:
-            length = len(query.body) + len(query.target.head(fenced=False)) + query.surplus
+            length = len(query.body) + len(query.target.head(query.arguments, fenced=False))
+            length += query.surplus
             if not free_slots or size_bytes + length > self.frame_bytes:
                 chunks.append([])
                 size_bytes, free_slots = 0, self.frame_operations

@@ -1,14 +1,14 @@
-"""Rate limiters."""
+"""Rate limiters and quotas."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
-from fastapi import Query
+from fastapi import Query, Response
 from typing_extensions import TypedDict
 
 import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.problems import Problem
+from folkmoot.gateway.problems import rate_limited
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
     Count,
@@ -16,49 +16,131 @@ from folkmoot.gateway.schemas import (
     Name,
     Wait,
 )
+from folkmoot.gateway.values import dumps
 
 router = router_for("rate-limiters")
 
+Rate = Annotated[float, Query(gt=0, le=1 << 30, description="Permits per period or window.")]
+Per = Annotated[
+    float | None, Query(ge=0.001, le=DURATION_MAX_S, description="Seconds. The default is 1.")
+]
+Burst = Annotated[int | None, Query(ge=1, le=1 << 30, description="The default is `rate`.")]
+Window = Annotated[
+    Literal["day", "month"] | float | None,
+    Query(description="Makes the limiter a quota: a calendar day or month, or seconds."),
+]
+Timezone = Annotated[
+    str | None, Query(max_length=64, description="The IANA zone of a day or month, or else UTC.")
+]
 
-class Allowed(TypedDict):
-    """`settings` has the limiter's actual `rate`, `per` and `burst`."""
+
+class Allowance(TypedDict):
+    """What remains of a limit. `reset_after` is the seconds until all of it is available again."""
+
+    limit: int
+    remaining: int
+    reset_after: float
+
+
+class Permits(Allowance):
+    """Permits that were taken. Pass `receipt` to refund some of them."""
+
+    receipt: int
+
+
+class Allowed(Permits):
+    """`settings` has the limiter's actual settings, which `folkmoot configure` can override."""
 
     settings: EffectiveSettings
 
 
-@router.post("/{name}/acquire")
+@router.post("/{name}/acquire", response_model=Allowed)
 async def acquire_rate(
     call: Caller,
     name: Name,
-    rate: Annotated[float, Query(gt=0, le=1 << 30)],
-    per: Annotated[float, Query(ge=0.001, le=DURATION_MAX_S)] = 1,
-    burst: Annotated[int | None, Query(ge=1, le=1 << 30)] = None,
+    rate: Rate,
+    per: Per = None,
+    burst: Burst = None,
+    window: Window = None,
+    timezone: Timezone = None,
     count: Count = 1,
     wait: Wait = 0,
-) -> Allowed:
-    """Take `count` permits, or fail with 429. A new limiter allows `rate` every `per` seconds."""
-    # Use the settings as they are stored: a fractional rate becomes a whole one with another
-    # period.
-    stored = folkmoot.RateLimiter.configuration(rate, per, burst)
-    rate, per = stored["rate"], stored["per_ms"] / 1000
-    limiter = call.cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
-    _, settings = await call.gateway.resource_settings.after(
-        _acquire(call, limiter, count, wait), limiter, rate=rate, per=per, burst=burst
+) -> Response:
+    """Take `count` permits under this limit, or fail with 429. Both carry `RateLimit-*` headers."""
+    limiter = call.cluster.rate_limiter(
+        name, rate=rate, per=per, burst=burst, window=window, timezone=timezone
     )
-    return {"settings": settings}
+    allowance, settings = await call.gateway.resource_settings.after(
+        _acquire(call, limiter, count, wait), limiter
+    )
+    body: Allowed = {**permits_of(allowance), "settings": settings}
+    return Response(dumps(body), headers=allowance.headers, media_type="application/json")
 
 
-async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: float) -> None:
+@router.post("/{name}/allowance")
+async def get_allowance(
+    call: Caller,
+    name: Name,
+    rate: Rate,
+    per: Per = None,
+    burst: Burst = None,
+    window: Window = None,
+    timezone: Timezone = None,
+) -> Allowance:
+    """Return what remains under this limit, without taking a permit."""
+    limiter = call.cluster.rate_limiter(
+        name, rate=rate, per=per, burst=burst, window=window, timezone=timezone
+    )
+    return _remainder(await limiter.allowance())
+
+
+@router.post("/{name}/refund", status_code=204)
+async def refund_permits(
+    call: Caller,
+    name: Name,
+    rate: Rate,
+    receipt: Annotated[int, Query(ge=0, le=1 << 62)],
+    count: Count,
+    per: Per = None,
+    burst: Burst = None,
+    window: Window = None,
+    timezone: Timezone = None,
+) -> None:
+    """Return `count` unused permits of an acquisition. Pass the limit that they were taken under.
+
+    A quota takes them back only in the window that issued them.
+    """
+    limiter = call.cluster.rate_limiter(
+        name, rate=rate, per=per, burst=burst, window=window, timezone=timezone
+    )
+    await limiter.refund(folkmoot.Allowance(name, count, 0, 0, 0, receipt), count)
+
+
+def permits_of(allowance: folkmoot.Allowance) -> Permits:
+    """Return the JSON form of permits that were taken."""
+    return {**_remainder(allowance), "receipt": allowance.receipt}
+
+
+def _remainder(allowance: folkmoot.Allowance) -> Allowance:
+    return {
+        "limit": allowance.limit,
+        "remaining": allowance.remaining,
+        "reset_after": allowance.reset_after,
+    }
+
+
+async def _acquire(
+    call: Call, limiter: folkmoot.RateLimiter, count: int, wait: float
+) -> folkmoot.Allowance:
     try:
-        await limiter.acquire_nowait(count)
-        return None
+        return await limiter.acquire_nowait(count)
     except folkmoot.Unavailable as error:
         if isinstance(error.__cause__, folkmoot.OutcomeUnknown):  # permits may have been used
             raise error.__cause__ from None
         raise
-    except folkmoot.WouldBlock as error:
-        delay_s = error.retry_after or 0
-    if delay_s <= wait:
+    except folkmoot.RateLimited as error:
+        refusal = error
+    if refusal.retry_after <= wait:
         # A cancelled wait does not always return its reserved permits, so its outcome is unknown.
         with call.client.waiters.hold(), call.interruptible("unknown"):
             try:
@@ -66,5 +148,4 @@ async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: 
             except folkmoot.OperationTimeout as error:
                 if error.applied != "no":
                     raise
-    detail = f"rate limiter {limiter.name!r} has too few permits: retry in {delay_s:g} s"
-    raise Problem(429, "rate_limited", detail, retry_after=delay_s)
+    raise rate_limited(refusal)

@@ -92,23 +92,19 @@ async def acquire_permits(
     request_key: RequestKey = None,
     keep_place: KeepPlace = False,
 ) -> GrantedPermits:
-    """Acquire `count` permits. `permits` is the size of the semaphore, if this creates it."""
+    """Acquire `count` permits. `permits` is the most that may then be held."""
     semaphore = call.cluster.semaphore(name, permits=permits)
     request = partial(semaphore.acquire, count, label=label, request_key=request_key)
     options = Options(wait, ttl, lease, keep_place, request_key, is_exclusive=False)
     refusal = f"semaphore {name!r} has too few free permits"
     acquisition = acquire(call, request, options, refusal, permits=permits)
-    (_, granted), settings = await call.gateway.resource_settings.after(
-        acquisition, semaphore, permits=permits
-    )
+    (_, granted), settings = await call.gateway.resource_settings.after(acquisition, semaphore)
     return {**granted, "settings": settings}
 
 
 @semaphores.get("/{name}")
 async def describe_semaphore(call: Caller, name: Name) -> SemaphoreState:
     """Look up the holders. An idle semaphore exists only if it was configured."""
-    # Open a proxy only if the semaphore exists. Callers share proxies, so one that was opened
-    # without `permits` could determine the size of a new semaphore.
     if not await call.cluster.exists(name):
         raise Problem(404, "not_found", f"semaphore {name!r} is not in use")
     state = await call.cluster.semaphore(name).describe()

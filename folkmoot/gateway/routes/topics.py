@@ -43,7 +43,7 @@ RemoveIdle = Annotated[
 def open_topic(
     call: Call, name: str, codec: CodecName | None, age: float | None, remove_idle: bool
 ) -> folkmoot.Topic[Any]:
-    """Return a topic that gets these settings if this request creates it."""
+    """Return a topic with this retention."""
     if age is not None:
         return call.cluster.topic(name, codec=codec, age=age, remove_idle=remove_idle)
     if remove_idle:

@@ -14,6 +14,7 @@ from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.leases import named_lease
 from folkmoot.gateway.problems import Problem, grant_lost, invalid, problem_of
+from folkmoot.gateway.routes.limiters import permits_of
 from folkmoot.gateway.routes.topics import AGE_MAX_S, open_topic
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
@@ -133,6 +134,18 @@ class QueuePut(_WithValue):
     key: str = ""
 
 
+class LimiterAcquire(_Named):
+    """Take permits that are available now. The result is as for `rate-limiters/NAME/acquire`."""
+
+    op: Literal["rate_limiter.acquire"]
+    rate: Annotated[float, Field(gt=0, le=1 << 30)]
+    per: Seconds | None = None
+    burst: int | None = None
+    window: Literal["day", "month"] | Seconds | None = None
+    timezone: Annotated[str, Field(max_length=64)] | None = None
+    count: int = 1
+
+
 class QueueAck(BaseModel, extra="forbid", strict=True):
     """Acknowledge an item, by the ID of its grant. The result is null."""
 
@@ -151,6 +164,7 @@ Write = (
     | CounterSet
     | TopicPublish
     | QueuePut
+    | LimiterAcquire
 )
 Operations = Annotated[
     list[Annotated[Write | QueueAck, Field(discriminator="op")]],
@@ -170,8 +184,8 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
 
     Deleting a missing key or value is rejected with 409 `not_done`.
 
-    Maps, values, counters, topics and queues can take part, and `queue.ack` acknowledges an item by
-    its grant's `id`.
+    Maps, values, counters, topics, queues and rate limiters can take part, and `queue.ack`
+    acknowledges an item by its grant's `id`.
     """
     tasks = await _acknowledged_tasks(call, body)
     methods = [
@@ -184,11 +198,15 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
             if fence is not None:
                 transaction.require(parse_fence(fence))
             outcomes += map(transaction.do, methods)
-    except (folkmoot.CommandError, folkmoot.LeaseLost) as error:
+    except (folkmoot.CommandError, folkmoot.LeaseLost, folkmoot.RateLimited) as error:
         raise _rejection(error, body, outcomes) from None
     for task in tasks.values():
         task.finished()
-    return {"results": [call.to_json(outcome.value) for outcome in outcomes]}
+    return {"results": [_result(call, outcome.value) for outcome in outcomes]}
+
+
+def _result(call: Call, value: object) -> object:
+    return permits_of(value) if isinstance(value, folkmoot.Allowance) else call.to_json(value)
 
 
 async def _acknowledged_tasks(call: Call, operations: Operations) -> dict[str, DetachedTask]:
@@ -228,6 +246,9 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
         case TopicPublish():
             topic = open_topic(call, name, codec, write.age, write.remove_idle)
             return partial(topic.publish, value)
+        case LimiterAcquire():
+            limit = write.model_dump(exclude={"op", "count"})
+            return partial(cluster.rate_limiter(**limit).acquire_nowait, write.count)
         case QueuePut():
             put = cluster.queue(name, codec=codec).put
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)

@@ -9,8 +9,10 @@ from folkmoot.core.errors import UsageError
 from folkmoot.history.calls import DELETED, FENCED, Resource
 
 _WATCH = {"subscribe", "unsubscribe"}
+_SETTINGS = {"folkmoot_configure", "folkmoot_reset_settings"}
+_COMPUTING = {"folkmoot_compute", "folkmoot_stop_waiting", "folkmoot_end_computing"}
 _GRANT = _WATCH | {"withdraw", "release", "extend", "folkmoot_add_ttl"}
-_NUMBER = _WATCH | {"add", "set", "compare_and_set", "wait_for", "withdraw", "folkmoot_configure"}
+_NUMBER = _WATCH | _SETTINGS | {"add", "set", "compare_and_set", "wait_for", "withdraw"}
 _KEYS = _WATCH | {
     *("set", "get_and_set", "create", "replace", "set_many", "touch", "check"),
     *("delete", "pop", "delete_prefix", "clear"),
@@ -28,15 +30,18 @@ COMMANDS = {
     "id_generator": _NUMBER,
     "latch": _WATCH | {"count_down", "wait", "withdraw", "reset"},
     "list": _WATCH | {"insert", "set", "pop", "remove", "clear"},
-    "lock": _GRANT | {"acquire", "break_lock", "folkmoot_configure"},
-    "map": _MAP | {"folkmoot_configure"},
+    "lock": _GRANT | _SETTINGS | {"acquire", "break_lock"},
+    "map": _MAP | _SETTINGS | _COMPUTING | {"folkmoot_store"},
     "multi_map": _KEYS,
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
-        *("revoke", "limit", "folkmoot_configure", "folkmoot_take", "folkmoot_put"),
+        *("revoke", "limit", *_SETTINGS, "folkmoot_take", "folkmoot_put"),
         "folkmoot_pause",
     },
-    "rate_limiter": {"acquire", "enqueue", "withdraw", "refund", "folkmoot_configure"},
+    "rate_limiter": {
+        *("acquire", "enqueue", "withdraw", "refund", *_SETTINGS),
+        *("folkmoot_acquire", "folkmoot_enqueue", "folkmoot_refund"),
+    },
     "read_write_lock": _GRANT | {"acquire", "downgrade", "evict"},
     "registry": _GROUP,
     "schedule": _GRANT
@@ -44,12 +49,13 @@ COMMANDS = {
         *("fire", "folkmoot_fire", "begin", "forget", "folkmoot_enrol", "folkmoot_pause"),
         *("folkmoot_request", "folkmoot_fire_requested", "folkmoot_begin", "folkmoot_fail"),
     },
-    "semaphore": _GRANT | {"acquire", "drain", "keep", "evict", "resize", "folkmoot_configure"},
+    "semaphore": _GRANT | _SETTINGS | {"acquire", "drain", "keep", "evict", "resize"},
     "set": _KEYS,
-    "sorted_map": _MAP | {"pop_end", "folkmoot_configure"},
+    "sorted_map": _MAP | _SETTINGS | _COMPUTING | {"folkmoot_store", "pop_end"},
     "topic": {
         *("publish", "consume", "resume", "acknowledge", "withdraw", "delete_cursor"),
-        *("folkmoot_configure", *_WATCH),
+        *_SETTINGS,
+        *_WATCH,
     },
     "tree": _KEYS | {"grow", "cut", "cut_leaf"},
     "value": _KEYS | {"folkmoot_delete_if"},

@@ -129,6 +129,8 @@ def holders(resource: Resource) -> Iterator[Part]:
     for call in resource.effective("folkmoot_configure"):
         if "permits" in call.args[0]:
             part.add(call, _resize, call.args[0]["permits"] or 1)
+    for call in resource.effective("folkmoot_reset_settings"):
+        part.add(call, _resize, size)
     for call in resource.effective(DELETED):
         part.add(call, becomes, Held(size))
     yield part

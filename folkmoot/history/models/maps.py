@@ -144,6 +144,9 @@ class _Keys:
             case "set":
                 seen = _with_version(call.arg(3, ANY_VERSION))
                 add(key, _write, seen, value, output, call.arg(2, 0), call.arg(4, 0))
+            case "folkmoot_store" if output is not None:
+                seen = _with_version(ANY_VERSION)
+                add(call.args[1], _write, seen, call.args[2], output, call.args[3])
             case "get_and_set":
                 seen = _with_value(field(output, 1))
                 add(key, _write, seen, value, field(output, 0), call.arg(2, 0))

@@ -39,8 +39,14 @@ class Counter(NamedTuple):
 
 def _add(state: Counter, amount: int, total: Any) -> Iterator[Counter]:
     after = total if state.value is UNKNOWN else state.value + amount
-    if fits(after, total) and state.widest.allow(after):
+    if fits(after, total) and (state.widest.allow(after) or _approaches(state, after)):
         yield state._replace(value=after)
+
+
+def _approaches(state: Counter, after: int) -> bool:
+    """Return whether a value that new bounds have excluded moves towards them."""
+    low, high = state.widest
+    return state.value is UNKNOWN or high < after <= state.value or state.value <= after < low
 
 
 def _swap(state: Counter, expected: Any, new: int) -> Iterator[Counter]:
@@ -68,8 +74,11 @@ def _differs(state: Counter, expected: int) -> Iterator[Counter]:
 
 def _configure(state: Counter, *changes: tuple[str, int]) -> Iterator[Counter]:
     widest = state.widest._replace(**dict(changes))
-    if widest.allow(state.value):
-        yield Counter(state.value, state.narrowest._replace(**dict(changes)), widest)
+    yield Counter(state.value, state.narrowest._replace(**dict(changes)), widest)
+
+
+def _reset(state: Counter, narrowest: Bounds, widest: Bounds) -> Iterator[Counter]:
+    yield state._replace(narrowest=narrowest, widest=widest)
 
 
 def _allowing_removal(state: Counter, new: Counter, rule: Rule, *args: Any) -> Iterator[Counter]:
@@ -119,6 +128,16 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
     new = Counter(zero, narrowest, widest)
     old = Counter(UNKNOWN, narrowest, widest, Bounds(*Bounds()[::-1]) if begins_at_zero else None)
     part = Part(label, [new if resource.is_new else old], str)
+    for call in resource.effective("folkmoot_reset_settings"):
+        part.add(call, _reset, narrowest, widest)
+    _add_counter_calls(part, resource, new)
+    if not resource.is_new:
+        for one in part.operations:
+            one.rule, one.args = _allowing_removal, (new, one.rule, *one.args)
+    yield part
+
+
+def _add_counter_calls(part: Part, resource: Resource, new: Counter) -> None:
     for call in resource.calls:
         match call.name, call.error:
             case "add" | "set" | "compare_and_set", "out_of_bounds":
@@ -145,10 +164,6 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
                 part.add(end, _answer, seen, is_reached, rank=1)
             case name, "" if name == DELETED:
                 part.add(call, becomes, new)
-    if not resource.is_new:
-        for one in part.operations:
-            one.rule, one.args = _allowing_removal, (new, one.rule, *one.args)
-    yield part
 
 
 def id_generator(resource: Resource) -> Iterator[Part]:
@@ -216,22 +231,69 @@ def _reschedule(state: Limiter, *changes: tuple[str, int]) -> Iterator[Limiter]:
     yield state._replace(until=0, **dict(changes))
 
 
+class Quota(NamedTuple):
+    """The end of a quota's latest window, and the permits issued in it."""
+
+    end: int = 0
+    used: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.used} permits used in the window that ends at {self.end}"
+
+
+def _use(state: Quota, count: int, end: int, limit: int) -> Iterator[Quota]:
+    used = count + (state.used if end == state.end else 0)
+    if used <= limit:
+        yield Quota(end, used)
+
+
+def _give_back(state: Quota, count: int, end: int) -> Iterator[Quota]:
+    yield Quota(end, max(0, state.used - count)) if end == state.end else state
+
+
+def _quota(resource: Resource) -> Part:
+    """Model a quota: no call takes its window beyond the limit that the call reports."""
+    part = Part("", [Quota()], str)
+    for call in resource.effective("folkmoot_acquire"):
+        if call.is_answered and call.args[0]:
+            part.add(call, _use, call.args[0], *call.output[:2])
+    for call in resource.effective("folkmoot_refund"):
+        part.add(call, _give_back, *call.args)
+    for call in resource.effective(DELETED):
+        part.add(call, becomes, Quota())
+    return part
+
+
 def rate_limiter(resource: Resource) -> Iterator[Part]:
-    """Model a rate limiter: permits reserve intervals of log time, which must not overlap."""
+    """Model a rate limiter: permits reserve intervals of log time, which must not overlap.
+
+    Each limit has its own intervals, so callers with different limits are not checked.
+    """
+    limits = [config for config in resource.configs if config]
+    if limits and all("window_ms" in config or "calendar" in config for config in limits):
+        yield _quota(resource)
+        return
+    if len(limits) > 1 or resource.effective("folkmoot_reset_settings"):
+        return
     new = Limiter(0, max(resource.settings("rate", 1)), min(resource.settings("per_ms", 1000)))
     part = Part("", [new], str)
     for call in resource.effective("acquire"):
         if type(call.output) is tuple:
             part.add(call, _reserve, call.args[0] if resource.is_new else 0, call.output[1])
-    for call in resource.effective("enqueue"):
+    for call in resource.effective("folkmoot_acquire"):
+        if call.is_answered and call.args[0]:
+            part.add(call, _reserve, call.args[0] if resource.is_new else 0, call.output[0])
+    for call in resource.effective("enqueue", "folkmoot_enqueue"):
         grant = call.event or call
-        if type(grant.output) is tuple and len(grant.output) > 1:
-            part.add(grant, _reserve, call.args[1] if resource.is_new else 0, grant.output[1])
+        has_status = call.name == "folkmoot_enqueue" and call.event is None
+        output = field(grant.output, 0) if has_status else grant.output
+        if type(output) is tuple and len(output) > 1:
+            part.add(grant, _reserve, call.args[1] if resource.is_new else 0, output[1])
     for call in resource.effective("folkmoot_configure"):
         given, defaults = call.args[0], {"rate": 1, "per_ms": 1000}
         changes = [(name, given[name] or defaults[name]) for name in defaults if name in given]
         part.add(call, _reschedule, *changes)
-    for call in resource.effective("refund"):
+    for call in resource.effective("refund", "folkmoot_refund"):
         part.add(call, _reschedule)
     for call in resource.effective(DELETED):
         part.add(call, becomes, new)

@@ -58,7 +58,7 @@ class Waits:
         return found["waiting"], tuple(waiters), found["time"] / 1000
 
 
-class _Wait(Request):
+class Wait(Request):
     """One command that the cluster completes when its condition becomes true.
 
     The condition may become true between the caller's timeout and the withdrawal of the request.
@@ -70,8 +70,13 @@ class _Wait(Request):
     call: Call[Any]
 
     def __init__(
-        self, resource: ResourceHandle, title: str, abandon: Callable[..., object]
+        self,
+        resource: ResourceHandle,
+        title: str,
+        abandon: Callable[..., object],
+        withdraw: Callable[..., object] = WaitingMachine.withdraw,
     ) -> None:
+        """`withdraw` ends the request only while it waits, and `abandon` in any case."""
         client = self._client = resource.client
         self.resource = resource
         self.key = next_request(client.numbers, client.requests.keys_of(resource))
@@ -80,7 +85,7 @@ class _Wait(Request):
         an error.
         """
         self._title = title
-        self._abandon = abandon
+        self._abandon, self._withdraw = abandon, withdraw
         self._result = Waiter[Answer]()
 
     async def run(
@@ -119,7 +124,7 @@ class _Wait(Request):
         if not is_query and not call.done and client.core.pipeline.withdraw(call):
             call.abandon()
             return None  # the command was never sent
-        withdrawal = self.resource.undo(WaitingMachine.withdraw, self.key)
+        withdrawal = self.resource.undo(self._withdraw, self.key)
         limit_s = client.config.connect_timeout_s if is_query else LAST_ANSWER_S
         with (
             real_time.move_on_after(limit_s) as scope,
@@ -186,7 +191,7 @@ class Waiting(Proxy):
         retry = Retry(self._client, left, is_established=False)
         sent = OutcomeTracker(outcomes.ARRIVAL if again is None else outcomes.READ_ONLY)
         while True:
-            request = _Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
+            request = Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
             try:
                 answer = await request.run(operation, args, left, sent)
             except FolkmootError as error:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from typing import Any, Self, Unpack
 from weakref import WeakKeyDictionary, ref
 
 import attrs
@@ -31,9 +31,6 @@ from folkmoot.primitives.coordination.double_barrier_machine import (
 )
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
-
-if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
 
 
 @lazy_attrs.frozen
@@ -120,7 +117,7 @@ class DoubleBarrier(Waiting, Watchable):
         party, _ = await self._wait(
             DoubleBarrierMachine.enter, timeout=timeout, wanted="all parties"
         )
-        me, parties = caller(), _PARTIES.get(self._resource, [])
+        me, parties = caller(), _PARTIES.get(self._resource.target, [])
         parties[:] = [
             attrs.evolve(one, is_past=one.has_left)
             for one in parties
@@ -161,7 +158,7 @@ class DoubleBarrier(Waiting, Watchable):
     def _keep(self, session: int, number: int, *, has_left: bool = False) -> None:
         """Remember a party of this task or thread, and the session under which it is inside."""
         party = _Party(ref(caller()), session, number, has_left)
-        _PARTIES.setdefault(self._resource, []).append(party)
+        _PARTIES.setdefault(self._resource.target, []).append(party)
 
     def _party(self) -> _Party | None:
         """Remove and return the record of the party that the calling task or thread entered as.
@@ -171,7 +168,7 @@ class DoubleBarrier(Waiting, Watchable):
         Return None if the client knows of neither. Raise NotHeld if the party entered in a session
         that has been lost, because the party then already counts as having left.
         """
-        parties, me = _PARTIES.get(self._resource, []), ref(caller())
+        parties, me = _PARTIES.get(self._resource.target, []), ref(caller())
         mine = next((one for one in reversed(parties) if one.caller == me), None)
         here = self._client.session_id
         found = mine or next(
@@ -192,11 +189,11 @@ class DoubleBarrier(Waiting, Watchable):
     async def _enter_party(self) -> _Party:
         """Enter a block, and return its party for `_abandon_party`."""
         await self.__aenter__()
-        return _PARTIES[self._resource][-1]
+        return _PARTIES[self._resource.target][-1]
 
     async def _abandon_party(self, party: _Party) -> None:
         """Make the party of an interrupted block leave, unless it has already begun to."""
-        if party in (parties := _PARTIES[self._resource]):
+        if party in (parties := _PARTIES[self._resource.target]):
             # Keep a record, or an exit that is still pending would take another thread's party.
             parties[parties.index(party)] = attrs.evolve(party, has_left=True)
             if party.session == self._client.session_id:
@@ -251,5 +248,5 @@ class DoubleBarrier(Waiting, Watchable):
                 self._leave_at_once(self._party())
 
 
-_PARTIES: WeakKeyDictionary[ResourceHandle, list[_Party]] = WeakKeyDictionary()
+_PARTIES: WeakKeyDictionary[object, list[_Party]] = WeakKeyDictionary()
 """For each barrier handle, the parties that are inside or whose `leave()` was interrupted."""

@@ -22,7 +22,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.base.settings import read_settings, reset_settings, write_settings
 from folkmoot.primitives.base.waiting import Waiting
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
 from folkmoot.primitives.watching.callbacks import Watchable
@@ -249,19 +249,25 @@ class Counter(Waiting, Watchable):
     async def configure(
         self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None
     ) -> None:
-        """Change the bounds for all clients, until the counter is deleted.
+        """Change the bounds for all clients, whatever their arguments.
 
-        The value is kept. Waiters continue, even if the new bounds exclude their range.
+        The value is kept, even outside the new bounds: `add()` can then only move it towards them.
+        Waiters continue, even if the bounds exclude their range.
 
         Args:
             bounds: The lowest and highest value. `None` removes one bound, or both.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-
-        Raises:
-            OutOfBounds: The current value is outside the new bounds. Nothing changes.
         """
         changes = {"low": None, "high": None, **self.configuration(bounds)}
         await write_settings(self._resource, changes, timeout)
+
+    async def reset_settings(self, *, timeout: Duration | None = None) -> None:
+        """Undo `configure()`, so that the arguments of each caller apply again.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
+        """
+        await reset_settings(self._resource, timeout)
 
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
         """Return the current `bounds`, as keyword arguments for `configure()`.

@@ -3,9 +3,9 @@
 Pure: no I/O, no clock, no randomness. The proxy, in `counter.py`, states the guarantees for users.
 
 The state is an integer, its bounds, the pending `wait_for` requests and the subscriptions. The
-value starts at 0, or at the nearest bound if 0 is out of bounds. No write takes it out of the bounds,
-but new bounds can exclude it: `add` may then only move it towards them. It is never in the range of
-a pending request.
+value starts at 0, or at the nearest bound if 0 is out of bounds. No write takes it out of the
+bounds, but new bounds can exclude it: `add` may then only move it towards them. It is never in the
+range of a pending request.
 
     commands   add(n) -> [value, revision]
                set(value) -> revision
@@ -276,7 +276,12 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
                 self._value,
             )
         context.accept()
+        self._store(context, value)
+
+    def _store(self, context: Context, value: int) -> None:
         old, self._value = self._value, value
+        if not self._low <= old <= self._high and self._low <= value <= self._high:
+            self._index_waiters()
         until = context.folkmoot_until
         if value != old:
             self.tell(context, "changed", [value, old])

@@ -10,12 +10,18 @@ From feature level 6, callers wait in a queue and get their permits only when th
 waiter that leaves costs nothing. Earlier levels and clients reserve ahead with `acquire`. Issued
 permits return only by `refund`, never at the end of a session, whose process may still use them.
 
-    state      the settings, `_next`, the refunded time ranges, and the queue of waiters
+With `window_ms` or `calendar`, the limiter is a quota: it admits `rate` permits in each window of
+Unix time, and has no queue. `_meters.py` counts those, and the permits under other limits.
+
+    state      the settings, `_next`, the refunded time ranges, the queue of waiters, the meters
     commands   acquire(count, most_ms) -> [ms to wait, place]; or the ms alone, if they exceed
                                           most_ms and nothing was taken
                enqueue(request, count, most_ms) -> the same, or [log time] if it is queued
                withdraw(request) -> [log time, whether it was queued]
                refund(count, place)
+               folkmoot_acquire(count, boundaries) -> [receipt, *status], or raises `NoPermits`
+               folkmoot_enqueue(request, count, most_ms) -> [the result of enqueue, *status]
+               folkmoot_refund(count, receipt)
                inherited: folkmoot_configure (`base/settings_machine.py`)
     queries    describe(), and the inherited folkmoot_get_settings()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
@@ -23,29 +29,41 @@ permits return only by `refund`, never at the end of a session, whose process ma
 
 `place` is the value of `_next` after a reservation, and identifies the reservation in a refund.
 Once the limiter has been reconfigured, `acquire` also returns the ms that its permits take to
-accrue, because the client's own settings may be outdated.
+accrue, because the client's own settings may be outdated. `refund` returns permits that a caller
+never received, and `folkmoot_refund` those that it did not use. A receipt is the `place`, or the
+end of a quota's window. The status is the limit, the permits that remain, and the ms until a reset.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, TypedDict
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
+from typing import Annotated, Any, ClassVar, Self, TypedDict
 
-from folkmoot.core.errors import ConfigError, LimitExceeded
-from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
+import attrs
+
+from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExceeded
+from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
+from folkmoot.core.state.contract import signature
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Size
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
+from folkmoot.primitives.locking._meters import SCALE, Bucket, Meters, Moment, Window
 from folkmoot.primitives.locking._permit_queue import PermitQueue
 
 COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
-_FREE = "free"
+Amount = Annotated[int, Between(0, COUNT_MAX)]
+PERIOD_MAX_MS = 1 << 40
+Period = Annotated[int, Between(1, PERIOD_MAX_MS)]
+Boundaries = Annotated[list[Annotated[int, Between(0, 1 << 48)]], signature.Count(8)]
+"""For a calendar, the Unix times in ms at which the windows around the client's time begin."""
+Status = tuple[int, int, int]
+_FREE, _METERS = "free", "meters"
 LONGEST = 1 << 58
 """The longest possible wait in microseconds, about 9,000 years."""
 RETURNED_MAX = 1000
-SCALE = 1000
-"""Microseconds per millisecond. Counting in microseconds allows rates above 1,000 per second."""
 QUEUE_LEVEL = 6
 QUEUED_MAX = 100_000
 """The most waiters of one limiter. Further callers receive the expected wait, and retry."""
@@ -60,7 +78,14 @@ CATCH_UP_MS = 50
 by up to this much, so that the following waiters catch up.
 """
 WAITER_BYTES = 24
+_DRAFTED = "folkmoot_acquire", "folkmoot_refund"
 GRANTED, ABSENT = "done", "absent"
+
+
+class NoPermits(CommandError):
+    """The permits are not available now. `data` is the wait in ms, followed by the status."""
+
+    code = "folkmoot.no_permits"
 
 
 class RateLimiterState(TypedDict):
@@ -76,16 +101,24 @@ class RateLimiterMachine(ConfigurableMachine):
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {
         "rate": Count,
-        "per_ms": Annotated[int, Between(1, 1 << 40)],
+        "per_ms": Period,
         "burst": Count,
+        "window_ms": Period,
+        "calendar": Annotated[str, Size(128, 1)],
     }
+    folkmoot_setting_levels: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("window_ms", "calendar"), ARGUMENTS_LEVEL
+    )
+    folkmoot_limited = frozenset(
+        {"acquire", "enqueue", "folkmoot_acquire", "folkmoot_enqueue", "folkmoot_refund"}
+    )
+    folkmoot_has_one_limit = True
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         """Read the settings: `rate` permits accrue per `per_ms`, up to a stock of `burst`."""
         super().__init__(config)
-        self._rate: int = config.get("rate", 1)
-        self._per = config.get("per_ms", 1000) * SCALE
-        self._burst: int = config.get("burst", self._rate)
+        self.folkmoot_load_config(config)
+        self._meters = Meters()
         self._next = 0
         self._queue = PermitQueue()
         self._returned: dict[int, int] = {}
@@ -107,11 +140,13 @@ class RateLimiterMachine(ConfigurableMachine):
         wait_ms = self._wait_behind_queue(context, count)
         if most_ms is not None and wait_ms > most_ms:
             return wait_ms
-        self._accept(context, count)
+        self._check_backlog(context, count)
+        context.accept()
         # Reserve for the queued waiters first, or direct reservations would starve them.
         self._serve(context, until=math.inf)
         wait_ms = self._wait_ms(context, count)
         self._next = max(self._next, context.time * SCALE) + self._accrual(count)
+        self._charge_meters(context, count)
         self._schedule(context)
         if self.folkmoot_is_configured:
             return wait_ms, self._next, self._accrual(count) // SCALE
@@ -132,13 +167,71 @@ class RateLimiterMachine(ConfigurableMachine):
             return self.acquire(context, count, 0)
         if (most_ms is not None and wait_ms > most_ms) or len(self._queue) >= QUEUED_MAX:
             return wait_ms
-        self._accept(context, count)
+        self._check_backlog(context, count)
+        context.accept()
         self._queue.add(context.session, request, count)
         if most_ms is not None:
             self._queue.promised_until = max(self._queue.promised_until, context.time + most_ms)
         self._queue.unconfirmed.pop(context.session, None)
         self._schedule(context)
         return (context.time,)
+
+    @command
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_acquire(
+        self, context: Context, count: Amount, boundaries: Boundaries
+    ) -> tuple[int, int, int, int]:
+        """Take permits that are available now, or raise NoPermits. A count of 0 only reports."""
+        self.folkmoot_check(context, count, boundaries)
+        context.accept()
+        receipt = 0
+        if count and self._quota:
+            receipt = self._count_in_window(context, count, boundaries)
+        elif count:
+            self.acquire(context, count, 0)
+            receipt = self._next
+        return receipt, *self._status(context, boundaries)
+
+    def folkmoot_check(self, context: QueryContext, count: int, boundaries: Sequence[int]) -> None:
+        """Raise the error of `folkmoot_acquire`, if it would have one."""
+        if not self._quota:
+            wait_ms = self._wait_behind_queue(context, count) if count else 0
+            if count and not wait_ms:
+                self._check_backlog(context, count)
+        elif count > self._rate:
+            raise LimitExceeded(
+                f"requested {count} permits, but the quota is {self._rate}; request fewer at a time"
+            )
+        else:
+            _, remaining, reset_ms = self._status(context, boundaries)
+            wait_ms = reset_ms if count > remaining else 0
+        if wait_ms:
+            raise NoPermits("too few permits", [wait_ms, *self._status(context, boundaries)])
+
+    @command
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_enqueue(
+        self, context: Context, request: Request, count: Count, most_ms: Milliseconds | None
+    ) -> tuple[tuple[int, ...] | int, int, int, int]:
+        """Like `enqueue`, and also return the status with which the permits are issued."""
+        answer = self.enqueue(context, request, count, most_ms)
+        if self._queue:
+            return answer, self._burst, 0, self._accrual(self._burst) // SCALE
+        return answer, *self._status(context, ())
+
+    @command
+    @frees
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_refund(self, context: Context, count: Amount, receipt: int) -> None:
+        """Return permits, unless their window is over or they have accrued again since."""
+        context.accept()
+        if not self._quota:
+            unreplenished = min(receipt, self._next) - context.time * SCALE
+            if (credit := min(self._accrual(count), unreplenished)) > 0:
+                self._returned = {}
+                self._set(context, self._next - credit)
+        elif isinstance(window := self._meters.get(self._quota), Window) and window.end == receipt:
+            window.count = max(0, window.count - count)
 
     @command
     @frees
@@ -183,31 +276,73 @@ class RateLimiterMachine(ConfigurableMachine):
     @query
     def describe(self, context: QueryContext) -> RateLimiterState:
         """Return the number of permits available now, after those that waiters have requested."""
-        ahead = max(0, self._next - context.time * SCALE)
-        used = -(-ahead * self._rate // self._per)
-        return {"available": max(0, self._burst - used - self._queue.permits)}
+        if self._quota:
+            window = self._meters.get(self._quota)
+            return {"available": max(0, self._rate - (window.used(_now(context)) if window else 0))}
+        return {"available": self._status(context, ())[1]}
 
-    def folkmoot_config(self) -> dict[str, int]:
+    def folkmoot_config(self) -> dict[str, Any]:
         """Return the settings in effect."""
+        if self._calendar:
+            return {"rate": self._rate, "calendar": self._calendar}
+        if self._window_ms:
+            return {"rate": self._rate, "window_ms": self._window_ms}
         return {"rate": self._rate, "per_ms": self._per // SCALE, "burst": self._burst}
 
-    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
-        """Load the settings that `folkmoot_config` returned."""
-        self._rate, self._burst = config["rate"], config["burst"]
-        self._per = config["per_ms"] * SCALE
+    def folkmoot_load_config(self, config: Mapping[str, Any]) -> None:
+        """Load valid settings."""
+        self._rate: int = config.get("rate", 1)
+        self._per: int = config.get("per_ms", 1000) * SCALE
+        self._burst: int = config.get("burst", self._rate)
+        self._window_ms: int = config.get("window_ms", 0)
+        self._calendar: str = config.get("calendar", "")
+        self._quota = self._calendar or (f"{self._window_ms} ms" if self._window_ms else "")
+        """The name of the quota's meter, or "" if the limiter is not a quota."""
+
+    def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
+        """Return the whole rate. A quota's window is always its caller's."""
+        return ("rate",) if self._quota else ("rate", "per_ms", "burst")
+
+    def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Switch to a caller's limit, and keep counting for the previous one.
+
+        A rate that comes into use starts with the permits that other limits count as used, up to
+        its burst. All waiters are served at the rate in effect.
+        """
+        if config == self.folkmoot_config():
+            return
+        now = _now(context)
+        if not self._quota:
+            self._prepare_waiters(context, config)
+            refill_ms = -(-self._accrual(self._burst) // SCALE)
+            until = max(now.log + refill_ms, -(-self._next // SCALE))
+            bucket = Bucket(self._rate, self._per, self._burst, self._next, now.unix, until)
+            self._meters.add(now, self._rate_name, bucket)
+        self.folkmoot_load_config(config)
+        self._next, self._returned = 0, {}
+        if not self._quota:
+            if isinstance(former := self._meters.pop(self._rate_name, None), Bucket):
+                self._next = former.next
+            elif used := min(self._meters.used_since(now), self._burst):
+                self._next = now.log * SCALE + self._accrual(used)
+        self._schedule(context)
+        self._prune_meters(context)
+
+    def folkmoot_impose(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Switch to an operator's limit."""
+        self.folkmoot_bind(context, config)
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Change the rate. Permits that are used or reserved are replenished at the new rate."""
+        if self._quota and changes.keys() != {"rate"}:
+            raise BadCommand("this rate limiter is a quota: configure only its rate")
         if self._burst == self._rate:
             changes = {"burst": None, **changes}  # the default burst follows the rate
         rate, per = self._rate, self._per
-        config = self.folkmoot_validate(RateLimiterMachine, changes)
+        config = self.folkmoot_validate(RateLimiterMachine if self._quota else _only_rate, changes)
         context.accept()
         had_waiters = bool(self._queue)
-        if config["rate"] * per < rate * config["per_ms"] * SCALE or config["burst"] < self._burst:
-            # Waiters were queued because the old rate could serve them within their timeouts.
-            # Reserve their permits at that rate before lowering it.
-            self._serve(context, until=self._queue.promised_until)
+        self._prepare_waiters(context, config)
         self.folkmoot_load_config(config)
         now = context.time * SCALE
         if self._next > now and rate * self._per != per * self._rate:
@@ -219,7 +354,9 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def on_deadline(self, context: Context, key: str) -> None:
         """Serve the waiters that are due. Without waiters, the whole burst is available again."""
-        if self._queue:
+        if key == _METERS:
+            self._prune_meters(context)
+        elif self._queue:
             self._serve(context)
             self._schedule(context)
         else:
@@ -238,42 +375,126 @@ class RateLimiterMachine(ConfigurableMachine):
         """The estimated size of the queue of waiters in a snapshot."""
         return WAITER_BYTES * len(self._queue)
 
+    @property
+    def folkmoot_has_waiters(self) -> bool:
+        """Whether any caller is queued."""
+        return bool(self._queue)
+
     def idle(self) -> bool:
         """Return whether the limiter is in its initial state, so that it can be discarded."""
-        return not (self._next or self._returned or self._queue or self.folkmoot_is_configured)
+        has_state = self._next or self._returned or self._queue or self._meters
+        return not (has_state or self.folkmoot_is_configured)
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the counts for a transaction's dry run, unless callers are waiting."""
+        empty.folkmoot_load_config(self.folkmoot_config())
+        empty._next = self._next
+        empty._meters.update((name, attrs.evolve(one)) for name, one in self._meters.items())
+        return not self._queue and all(name in _DRAFTED for name, _ in commands)
 
     def snapshot(self) -> Any:
         """Return the time by which all issued permits accrue, the refunded time ranges, the queue,
-        and any configured settings.
+        and any meters and configured settings.
         """
-        returned = sorted(self._returned.items())
-        return self.folkmoot_wrap([self._next, returned, *self._queue.snapshot()])
+        state = [self._next, sorted(self._returned.items()), *self._queue.snapshot()]
+        if self._meters:
+            state.append({_METERS: self._meters.snapshot()})
+        return self.folkmoot_wrap(state)
 
     def restore(self, data: Any) -> None:
         """Load the result of `snapshot()`."""
         self._next, returned, *queue = self.folkmoot_unwrap(data)
         self._returned = dict(returned)
+        if queue and type(queue[-1]) is dict:
+            self._meters.restore(queue.pop()[_METERS])
         self._queue.restore(queue)
+
+    @property
+    def _rate_name(self) -> str:
+        return f"{self._rate} per {self._per} up to {self._burst}"
+
+    def _status(self, context: QueryContext, boundaries: Sequence[int]) -> Status:
+        if self._quota:
+            now = _now(context)
+            window = self._window(now, boundaries)
+            return self._rate, max(0, self._rate - window.count), window.end - now.unix
+        ahead = self._ahead(context, 0)
+        used = -(-ahead * self._rate // self._per) + self._queue.permits
+        reset_ms = -(-min(ahead + self._accrual(self._queue.permits), LONGEST) // SCALE)
+        return self._burst, max(0, self._burst - used), reset_ms
+
+    def _window(self, now: Moment, boundaries: Sequence[int]) -> Window:
+        """Return the quota's present window. If it is a new one, it is not stored yet."""
+        window = self._meters.get(self._quota)
+        if isinstance(window, Window) and window.remaining_ms(now) > 0:
+            return window
+        if not self._calendar:
+            start = now.unix - now.unix % self._window_ms
+            boundaries = start, start + self._window_ms
+        for start, end in pairwise(boundaries):
+            if start <= now.unix < end:
+                return Window(start, end, now.unix, self._meters.used_since(now, start))
+        raise BadCommand(
+            f"the cluster's clock shows the Unix time {now.unix // 1000}, and this client's is off "
+            "by a whole window or more: correct the clock that is wrong"
+        )
+
+    def _count_in_window(self, context: Context, count: int, boundaries: Sequence[int]) -> int:
+        """Count permits of a quota, and return the end of their window."""
+        now = _now(context)
+        window = self._window(now, boundaries)
+        if window is not self._meters.get(self._quota):
+            self._meters.add(now, self._quota, window)
+            self._prune_meters(context)
+        self._charge_meters(context, count)
+        return window.end
+
+    def _charge_meters(self, context: Context, count: int) -> None:
+        for meter in self._meters.values():
+            meter.charge(_now(context), count)
+
+    def _prune_meters(self, context: Context) -> None:
+        if (remaining_ms := self._meters.prune(_now(context))) is not None:
+            context.set_deadline(_METERS, context.time + remaining_ms)
+
+    def _prepare_waiters(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Reserve at the present rate for the waiters that a new limit would fail."""
+        if not self._queue:
+            return
+        if "per_ms" not in config:  # a quota has no queue, so any waiters beyond these ask again
+            self._serve(context, until=math.inf)
+            context.worked(len(self._queue))
+            while self._queue:
+                session, request, _ = self._queue.first()
+                self._queue.remove(session, request)
+                context.publish(session, ABSENT, [request], keep=True)
+        elif (
+            config["rate"] * self._per < self._rate * config["per_ms"] * SCALE
+            or config["burst"] < self._burst
+        ):
+            # They were queued because this rate could serve them within their timeouts.
+            self._serve(context, until=self._queue.promised_until)
 
     def _accrual(self, count: int) -> int:
         return int(count * self._per // self._rate)
 
-    def _ahead(self, context: Context, count: int) -> int:
+    def _ahead(self, context: QueryContext, count: int) -> int:
         """Return the microseconds until all issued permits, and `count` more, have accrued."""
         return max(0, self._next - context.time * SCALE) + self._accrual(count)
 
-    def _wait_ms(self, context: Context, count: int) -> int:
+    def _wait_ms(self, context: QueryContext, count: int) -> int:
         return max(0, -(-(self._ahead(context, count) - self._accrual(self._burst)) // SCALE))
 
-    def _wait_behind_queue(self, context: Context, count: int) -> int:
+    def _wait_behind_queue(self, context: QueryContext, count: int) -> int:
+        if self._quota:
+            raise BadCommand("this rate limiter is a quota, which has no queue: pass its window")
         if count > self._burst:
             raise LimitExceeded(f"{count} at once are more than the burst of {self._burst}")
         return min(self._wait_ms(context, self._queue.permits + count), LONGEST)
 
-    def _accept(self, context: Context, count: int) -> None:
+    def _check_backlog(self, context: QueryContext, count: int) -> None:
         if self._ahead(context, self._queue.permits + count) > LONGEST:
             raise LimitExceeded("as many wait as can pass in years")
-        context.accept()
 
     def _due_ms(self) -> int:
         """Return when the first waiter is due, or without one, when the burst is replenished."""
@@ -307,6 +528,7 @@ class RateLimiterMachine(ConfigurableMachine):
             accrual = min(self._accrual(count), LONGEST)
             start = max(self._next, (now - CATCH_UP_MS) * SCALE)
             self._next = min(start + accrual, now * SCALE + LONGEST)
+            self._charge_meters(context, count)
             grant = [request, wait_ms, self._next, accrual // SCALE, now, must_confirm]
             context.publish(session, GRANTED, grant, keep=True)
 
@@ -317,3 +539,13 @@ class RateLimiterMachine(ConfigurableMachine):
         context.accept()
         self._next = max(0, when)
         self._schedule(context)
+
+
+def _now(context: Any) -> Moment:
+    return Moment(context.time, context.time + context.unix_offset)
+
+
+def _only_rate(config: Changes) -> RateLimiterMachine:
+    if "window_ms" in config or "calendar" in config:
+        raise ConfigError("only an argument makes a rate limiter a quota")
+    return RateLimiterMachine(config)

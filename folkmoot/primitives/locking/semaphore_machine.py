@@ -144,7 +144,11 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         """Return whether the semaphore has no claims, and was neither resized nor reconfigured."""
         if self.folkmoot_is_configured:
             return False
-        return not self.folkmoot_is_pinned and self._grants.size == self._permits and super().is_empty()
+        return (
+            not self.folkmoot_is_pinned
+            and self._grants.size == self._permits
+            and super().is_empty()
+        )
 
     def snapshot(self) -> Any:
         """Return the state, including configured settings."""

@@ -13,6 +13,7 @@ Most commands return their revision, which is the index of their own log entry. 
     expiry      touch, folkmoot_touch_if
     remove      delete, folkmoot_delete_if, folkmoot_delete_many, pop, delete_prefix, clear
     condition   check
+    compute     see `computing_machine.py`
     watch       subscribe, unsubscribe
     queries     get, entry, get_many, contains, size, page, describe,
                 folkmoot_entry_page, folkmoot_ttls, folkmoot_entries
@@ -93,7 +94,8 @@ from folkmoot.primitives.maps._map_compaction import (
     owner_in,
     trimmed,
 )
-from folkmoot.primitives.maps.history_machine import HISTORY_TYPES, HistoryMachine
+from folkmoot.primitives.maps.computing_machine import ComputingMachine
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from folkmoot.primitives.watching.subscription_table import MISSED
 
 KEEP = -1
@@ -184,7 +186,7 @@ def _uninterned(key: str) -> str:
     return (key + " ")[:-1]
 
 
-class MapMachine(HistoryMachine):
+class MapMachine(ComputingMachine):
     """A map from keys to versioned values, with optional expiries and owners.
 
     - `_keys`, `_values` and `_versions` hold the same keys.
@@ -481,6 +483,8 @@ class MapMachine(HistoryMachine):
         """Remove a key. Returns the revision, or None if the key is absent."""
         if if_version != ANY:
             self._check_version(context, key, if_version)
+        if self._folkmoot_computing:
+            self._folkmoot_interrupt(context, [key])
         if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
             return None
         context.accept()
@@ -504,6 +508,7 @@ class MapMachine(HistoryMachine):
         present = [key for key in dict.fromkeys(keys) if self.contains(context, key)]
         # Accept even if no key exists: a command that is not accepted aborts its transaction.
         context.accept()
+        self._folkmoot_interrupt(context, dict.fromkeys(keys))
         context.worked(len(keys) - len(present))
         self._remove_many(context, present, "removed")
         context.folkmoot_note_deletion("delete_many", len(present))
@@ -513,6 +518,8 @@ class MapMachine(HistoryMachine):
     @frees
     def pop(self, context: Context, key: str) -> tuple[int, bytes | None]:
         """Remove a key. Returns (revision, its value), or (revision, None) if it is absent."""
+        if self._folkmoot_computing:
+            self._folkmoot_interrupt(context, [key])
         value = self._values.get(key)
         if self._uses_wall and self._is_expired(context, key):
             value = None
@@ -525,6 +532,7 @@ class MapMachine(HistoryMachine):
     @frees
     def delete_prefix(self, context: Context, prefix: str) -> tuple[int, int]:
         """Remove keys with a prefix, CLEAR_KEYS_MAX at most. Returns (revision, how many)."""
+        self._folkmoot_interrupt_all(context, prefix)
         walk = takewhile(lambda key: key.startswith(prefix), self._keys.walk(prefix))
         keys = list(islice(walk, CLEAR_KEYS_MAX))
         if keys:
@@ -538,6 +546,7 @@ class MapMachine(HistoryMachine):
     def clear(self, context: Context) -> int:
         """Remove all keys. Returns the revision."""
         context.accept()
+        self._folkmoot_interrupt_all(context, "")
         removed, self._values = self._values, {}
         ordered, self._keys = self._keys, SortedKeys[str]()
         self._owners, self._owned, self._size_bytes = {}, {}, 0
@@ -674,7 +683,7 @@ class MapMachine(HistoryMachine):
 
     def session_ended(self, context: Context, session: int) -> None:
         """Remove an ended session's subscriptions and the keys that it owned."""
-        self.cut_subscriptions(context, session)
+        super().session_ended(context, session)
         owned = self._owned.get(session)
         if owned:
             self._remove_many(context, sorted(owned), "left")
@@ -720,7 +729,11 @@ class MapMachine(HistoryMachine):
             ],
             self._subscriptions.snapshot(),
             sorted(self._owners.items()),
-            *([self.remainder()] if self.folkmoot_is_configured else []),
+            *(
+                [self.remainder()]
+                if self.folkmoot_is_configured or self._folkmoot_computing
+                else []
+            ),
         ]
 
     def restore_item(
@@ -797,6 +810,8 @@ class MapMachine(HistoryMachine):
         if before is None:
             self._keys.add(key)
             self._size_bytes += len(key) + len(value)
+            if self._folkmoot_computing:
+                self._folkmoot_interrupt(context, [key])
             if type(self._values) is dict and len(self._values) >= PLAIN_MAX:
                 self._folkmoot_shard()
         else:
@@ -834,6 +849,7 @@ class MapMachine(HistoryMachine):
             else:
                 context.supersede(versions[key])
         context.supersede_all((), parts)
+        self._folkmoot_interrupt(context, values)
         stored.update(values)
         versions.update(zip(values, repeat(context.index)))
         ordinals.update(zip(values, range(len(values)), strict=True))

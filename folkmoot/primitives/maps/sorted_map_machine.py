@@ -11,6 +11,7 @@ The state, events and invariants are those of `map_machine.py`.
 from __future__ import annotations
 
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
+from folkmoot.primitives.maps.computing_machine import COMPUTING_COMMANDS
 from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS, MapMachine
 
 Found = tuple[str, bytes]
@@ -22,7 +23,7 @@ class SortedMapMachine(MapMachine):
     type_name = "sorted_map"
     can_be_tried = True
     is_proven = True
-    folkmoot_adopts = MAP_PROXY_COMMANDS
+    folkmoot_adopts = MAP_PROXY_COMMANDS | COMPUTING_COMMANDS
 
     @command
     @frees

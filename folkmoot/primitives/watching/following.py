@@ -39,7 +39,7 @@ def successor(resource: ResourceHandle) -> ResourceHandle:
     if not old.deleted:
         return resource
     client = cast("Client", resource.client)
-    found = client.resource(old.name, old.type_name, old.type_version, old.config)
+    found = client.resource(old.name, old.type_name, old.type_version, resource.arguments)
     found.machine = found.machine or resource.machine
     found.target.codec.succeed(old.codec)
     return found

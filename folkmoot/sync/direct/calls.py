@@ -106,7 +106,7 @@ class _Write(Call[Any]):
         self, resource: ResourceHandle, name: str, args: tuple[Any, ...], fence: Scope | None
     ) -> None:
         Command.__init__(self, resource.target, name, args, fence)
-        self.resource = resource
+        self.resource, self.arguments = resource, resource.arguments
 
 
 class DirectCall(Exchange):
@@ -182,7 +182,9 @@ class DirectCall(Exchange):
             consistency = level(consistency)
         body, _ = weigh_operation(operation.__name__, args)
         self._read = body, consistency, at_least
-        request = LentRead(loan.session, progress, target, body, consistency, at_least)
+        request = LentRead(
+            loan.session, progress, target, self.resource.arguments, body, consistency, at_least
+        )
         self.request = request
         if loan.exchange(progress, self) and loan.commit(self):
             return request.value, request.index

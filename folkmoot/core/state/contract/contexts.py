@@ -6,7 +6,7 @@ Pure: no I/O, no clock, no randomness. Servers and `MachineHarness` each impleme
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 
 class QueryContext(Protocol):

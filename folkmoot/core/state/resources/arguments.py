@@ -134,7 +134,9 @@ class Arguments:
     def lower_retention(self, resource: Resource, given: Config) -> str | None:
         """Return a note about the retention in `given` that is below the stored value."""
         differing = [
-            name for name in RETENTION.intersection(given) if given[name] != resource.config.get(name)
+            name
+            for name in RETENTION.intersection(given)
+            if given[name] != resource.config.get(name)
         ]
         if not differing:
             return None
@@ -144,7 +146,9 @@ class Arguments:
             for name in sorted(differing)
             if name not in overrides and (name not in stored or given[name] < stored[name])
         ]
-        return f"{resource.type_name} {resource.name!r} exists: {'; '.join(found)}" if found else None
+        return (
+            f"{resource.type_name} {resource.name!r} exists: {'; '.join(found)}" if found else None
+        )
 
     def override(self, context: EntryContext, names: tuple[str, ...]) -> None:
         """Keep the present values of these settings of the current resource from its arguments."""
@@ -170,7 +174,9 @@ class Arguments:
     ) -> dict[str, Any] | None:
         """Return the configuration that the caller may give the resource, or None to keep it."""
         config = self._merged(resource, given, command) if is_binding(context, resource) else None
-        if config is None or self._sessions.policy.allows(context.identity, "create", resource.name):
+        if config is None or self._sessions.policy.allows(
+            context.identity, "create", resource.name
+        ):
             return config
         overrides = self._overrides(resource)
         if self._settings(resource, config | overrides) != resource.machine.folkmoot_config():
@@ -182,7 +188,9 @@ class Arguments:
         config = resource.config
         if command in resource.machine.folkmoot_limited:
             config = _with_limits(resource, limits_in(given))
-        retention = [name for name in given if name in RETENTION and given[name] != config.get(name)]
+        retention = [
+            name for name in given if name in RETENTION and given[name] != config.get(name)
+        ]
         if retention:
             stored = self._settings(resource, config)  # which lacks the settings that have no limit
             raised = (name for name in retention if name in stored and given[name] > stored[name])

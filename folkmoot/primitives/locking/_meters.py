@@ -1,0 +1,119 @@
+"""Counts a rate limiter's permits against each limit that its callers use.
+
+Pure: no I/O, no clock, no randomness.
+
+Callers can carry different limits, as old and new code do during a deployment. Every permit counts
+against all limits in use, and a call is admitted only if its own limit has room. Alternating limits
+therefore admit no more than the highest of them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from folkmoot.core import lazy_attrs
+
+SCALE = 1000
+"""Microseconds per millisecond. Counting in microseconds allows rates above 1,000 per second."""
+
+
+@lazy_attrs.frozen
+class Moment:
+    """The time of a command, in milliseconds."""
+
+    log: int
+    unix: int
+
+
+@lazy_attrs.define
+class Bucket:
+    """A rate that was in effect until another limit replaced it. `per` is in microseconds."""
+
+    rate: int
+    per: int
+    burst: int
+    next: int
+    """The log time in microseconds by which the permits counted so far will have accrued."""
+    since: int
+    """The Unix time at which it was replaced."""
+    until: int
+    """The log time at which it is forgotten: its callers have then been away for a whole refill."""
+
+    def used(self, now: Moment) -> int:
+        """Return the number of permits that have not accrued again."""
+        return -(-max(0, self.next - now.log * SCALE) * self.rate // self.per)
+
+    def charge(self, now: Moment, count: int) -> None:
+        """Count permits that another limit has admitted. They can empty the bucket, but no more."""
+        start = now.log * SCALE
+        charged = max(self.next, start) + count * self.per // self.rate
+        self.next = max(self.next, min(charged, start + self.burst * self.per // self.rate))
+
+    def remaining_ms(self, now: Moment) -> int:
+        """Return how much longer it is needed."""
+        return self.until - now.log
+
+
+@lazy_attrs.define
+class Window:
+    """The permits issued in one window of a quota. Times are Unix times."""
+
+    start: int
+    end: int
+    since: int
+    """When it began to count."""
+    count: int
+
+    def used(self, now: Moment) -> int:
+        """Return the number of permits issued, or 0 if the window is over."""
+        return self.count if self.remaining_ms(now) > 0 else 0
+
+    def charge(self, now: Moment, count: int) -> None:
+        """Count permits."""
+        self.count += count
+
+    def remaining_ms(self, now: Moment) -> int:
+        """Return the time until the window ends.
+
+        It is also over if the clock has been set back by more than its length, because a window
+        that a wrong clock began could otherwise last for years.
+        """
+        return self.end - now.unix if now.unix >= 2 * self.start - self.end else 0
+
+
+Meter = Bucket | Window
+METERS_MAX = 8
+
+
+class Meters(dict[str, Meter]):
+    """A limiter's quota windows and former rates, by the name of their limit."""
+
+    __slots__ = ()
+
+    def add(self, now: Moment, name: str, meter: Meter) -> None:
+        """Add a meter. If there are too many, forget the one that has counted least."""
+        self.pop(name, None)
+        if len(self) >= METERS_MAX:
+            del self[min(self, key=lambda other: self[other].used(now))]
+        self[name] = meter
+
+    def used_since(self, now: Moment, start: int = 0) -> int:
+        """Return the highest count among the meters that began at or after a Unix time."""
+        return max((one.used(now) for one in self.values() if one.since >= start), default=0)
+
+    def prune(self, now: Moment) -> int | None:
+        """Forget the meters that are over. Return the time until the next one is, if any remain."""
+        for name in [name for name, one in self.items() if one.remaining_ms(now) <= 0]:
+            del self[name]
+        return min((one.remaining_ms(now) for one in self.values()), default=None)
+
+    def snapshot(self) -> list[Any]:
+        """Return the meters as plain data."""
+        return [[name, *attrs.astuple(meter)] for name, meter in self.items()]
+
+    def restore(self, rows: list[Any]) -> None:
+        """Load the result of `snapshot()`."""
+        for name, *fields in rows:
+            self[name] = (Window if len(fields) == len(attrs.fields(Window)) else Bucket)(*fields)

@@ -1,0 +1,192 @@
+"""Lets one caller compute a map's missing value while others wait. `_computing.py` is the client.
+
+Pure: no I/O, no clock, no randomness.
+
+    commands   folkmoot_compute(request, key) -> [outcome, revision], or nil if the caller must wait
+               folkmoot_store(request, key, value, ttl) -> revision, or nil if it comes too late
+               folkmoot_stop_waiting(request) -> whether it was waiting
+               folkmoot_end_computing(request, failure)
+    events     done [request, outcome]
+
+An outcome is true if the caller is to compute the value, false if it is to read the key again, or
+the text of a failure. A computation ends with any write or deletion of its key, even if the key is
+absent, and its result is then discarded. It also ends with its session. The waiters then ask again,
+and the first of them takes over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Annotated, Any
+
+from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
+from folkmoot.core.state.contract.signature import Key, Request, Size, Value
+from folkmoot.core.state.machine import Context, command, frees, needs_level
+from folkmoot.primitives.base.waiting_machine import WaitList
+from folkmoot.primitives.maps._expiry import TimeToLive
+from folkmoot.primitives.maps.history_machine import HistoryMachine
+
+COMPUTING_COMMANDS = frozenset(
+    {"folkmoot_compute", "folkmoot_store", "folkmoot_stop_waiting", "folkmoot_end_computing"}
+)
+FAILURE_BYTES_MAX = 256
+_Caller = tuple[int, int]
+"""A session and its request."""
+
+
+class Computations(WaitList[str]):
+    """The callers that compute or await a value. `all` maps each to its key.
+
+    - `by_key` lists the same callers, in order of arrival. The first of a key is computing.
+    """
+
+    __slots__ = ("by_key",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.by_key: dict[str, dict[_Caller, None]] = {}
+
+    def add(self, session: int, request: int, wanted: str) -> None:
+        """Add a caller."""
+        super().add(session, request, wanted)
+        self.by_key.setdefault(wanted, {})[session, request] = None
+
+    def remove(self, session: int, request: int) -> str | None:
+        """Remove a caller, and return its key if it had one."""
+        key = super().remove(session, request)
+        if key is not None:
+            del self.by_key[key][session, request]
+            if not self.by_key[key]:
+                del self.by_key[key]
+        return key
+
+    def is_computing(self, caller: _Caller) -> bool:
+        """Return whether a caller is the first of its key."""
+        return caller in self.all and next(iter(self.by_key[self.all[caller]])) == caller
+
+
+class ComputingMachine(HistoryMachine):
+    """The base class of `MapMachine` that tracks the values being computed."""
+
+    _folkmoot_computing: Computations | None = None
+    """None unless a value is being computed."""
+    _owners: Mapping[str, int]
+    contains: Callable[..., bool]
+    set: Callable[..., int]
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        cls.has_record = cls.remainder is not ComputingMachine.remainder
+
+    @command
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_compute(
+        self, context: Context, request: Request, key: Key
+    ) -> tuple[bool, int] | None:
+        """Let the caller compute a missing key's value, or wait for the caller that does."""
+        if self.contains(context, key):
+            return False, context.index
+        callers = self._folkmoot_computing or Computations()
+        callers.check_new(context.session, request)
+        callers.check_room()
+        context.accept()
+        if not self.has_record:
+            context.folkmoot_track_record()
+        self._folkmoot_computing, self.has_record = callers, True
+        callers.add(context.session, request, key)
+        return (True, context.index) if len(callers.by_key[key]) == 1 else None
+
+    @command
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_store(
+        self, context: Context, request: Request, key: Key, value: Value, ttl: TimeToLive
+    ) -> int | None:
+        """Set a key to the value that the caller has computed, unless the computation has ended."""
+        callers, caller = self._folkmoot_computing, (context.session, request)
+        if not (callers and callers.is_computing(caller) and callers.all[caller] == key):
+            return None
+        revision = self.set(context, key, value, ttl)
+        if key not in self._owners:  # or else `set` has done so
+            context.restate("set", key, value, ttl)
+        return revision
+
+    @command
+    @frees
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_stop_waiting(self, context: Context, request: int) -> bool:
+        """Remove a request that waits for another caller's value. Return whether there was one."""
+        callers, caller = self._folkmoot_computing, (context.session, request)
+        if not callers or caller not in callers.all or callers.is_computing(caller):
+            return False
+        context.accept()
+        callers.remove(*caller)
+        return True
+
+    @command
+    @frees
+    @needs_level(ARGUMENTS_LEVEL)
+    def folkmoot_end_computing(
+        self, context: Context, request: int, failure: Annotated[str, Size(FAILURE_BYTES_MAX)] = ""
+    ) -> None:
+        """End a request. If it was computing, the waiters get `failure`, or else take over."""
+        callers, caller = self._folkmoot_computing, (context.session, request)
+        if callers and callers.is_computing(caller):
+            context.accept()
+            self._folkmoot_interrupt(context, [callers.all[caller]], failure)
+        else:
+            self.folkmoot_stop_waiting(context, request)
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """End the session's subscriptions, computations and waits."""
+        self.cut_subscriptions(context, session)
+        if callers := self._folkmoot_computing:
+            for request in callers.of_session(session):
+                if callers.is_computing((session, request)):
+                    self._folkmoot_interrupt(context, [callers.all[session, request]])
+                else:
+                    callers.remove(session, request)
+
+    def remainder(self) -> Any:
+        """Return the settings and history, and any callers that compute or await a value."""
+        history = super().remainder()
+        if not self._folkmoot_computing:
+            return history
+        callers = [[*caller, key] for caller, key in self._folkmoot_computing.all.items()]
+        return [history, callers]
+
+    def restore_remainder(self, data: Any) -> None:
+        """Load the result of `remainder`."""
+        if len(data) == 2:
+            data, callers = data
+            self._folkmoot_computing, self.has_record = Computations(), True
+            for caller in callers:
+                self._folkmoot_computing.add(*caller)
+        if data is not None:
+            super().restore_remainder(data)
+
+    def _folkmoot_interrupt(self, context: Context, keys: Iterable[str], failure: str = "") -> None:
+        """End the computations of these keys, and tell their waiters.
+
+        The deletion of an absent key calls this without having accepted its command, so that a
+        transaction with it is refused whether or not a value is being computed.
+        """
+        callers = self._folkmoot_computing
+        if callers is None or context.folkmoot_is_dry_run:
+            return
+        for key in [key for key in keys if key in callers.by_key]:
+            computing, *waiting = callers.by_key[key]
+            callers.remove(*computing)
+            context.worked(1 + len(waiting))
+            for session, request in waiting:
+                callers.remove(session, request)
+                context.publish(session, "done", [request, failure or False], keep=True)
+        if not callers:
+            self._folkmoot_computing = None
+            self.has_record = self.folkmoot_is_configured
+
+    def _folkmoot_interrupt_all(self, context: Context, prefix: str) -> None:
+        """End the computations of all keys with a prefix."""
+        if self._folkmoot_computing:
+            keys = self._folkmoot_computing.by_key
+            context.worked(len(keys) // 16)
+            self._folkmoot_interrupt(context, [key for key in keys if key.startswith(prefix)])
