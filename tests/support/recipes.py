@@ -7,12 +7,8 @@ from tests.support.snippets import GUIDE_URL, programs
 
 PAGE = "docs/recipes.md"
 
-RUN_NOW = "Run a scheduled job now"
-PAUSE = "Pause a queue"
-DUPLICATES = "Avoid duplicate jobs"
 RESULT = "Get a job's status and result"
 BATCHES = "Process jobs in batches"
-OLD_JOBS = "Drop old jobs"
 COMPUTE_ONCE = "Compute a missing value once"
 PATTERN = "Subscribe by pattern"
 

@@ -7,9 +7,11 @@ from typing import Any
 
 from folkmoot.core.client.driver import SessionDriver
 
+_IS_LOGGED = "_folkmoot_is_logged"
+
 
 class FailureLog:
-    """The log of one loop, which calls one function at a time.
+    """The log of one such loop.
 
     The loop reports every failure. The blocking API may have logged it already, in the function's
     own thread, while the traceback still had the local variables (`sync/grants/functions.py`).
@@ -18,16 +20,13 @@ class FailureLog:
     def __init__(self, client: SessionDriver[Any], title: Callable[[Any], str]) -> None:
         """`title` describes the call that was made with a grant."""
         self._client, self._title = client, title
-        self._logged: tuple[int, int] | None = None
-        """The token and the `id()` of the exception that `log_early` has logged."""
 
     def log_early(self, grant: Any, error: BaseException) -> None:
         """Log an exception before it reaches the loop. Safe from any thread."""
         self._client.log_error(self._title(grant), error)
-        self._logged = grant.token, id(error)
+        vars(error)[_IS_LOGGED] = True
 
     def log(self, grant: Any, error: BaseException) -> None:
         """Log an exception, unless `log_early` has."""
-        logged, self._logged = self._logged, None
-        if logged != (grant.token, id(error)):
+        if not vars(error).pop(_IS_LOGGED, False):
             self._client.log_error(self._title(grant), error)

@@ -601,6 +601,21 @@ row(
     undone(running),
     rival_job,
 )
+row("Queue.put(unique=)", lambda w: jobs(w.mine).put(1, unique="u", expires=9999, **w.timed), ready)
+
+
+def pause_rows(owner, proxy_of, state_of):
+    is_paused = read(lambda o: state_of(proxy_of(o)), lambda found: found.paused)
+    row(f"{owner}.pause", lambda w: proxy_of(w.mine).pause(**w.timed), is_paused)
+    row(
+        f"{owner}.resume",
+        lambda w: proxy_of(w.mine).resume(**w.timed),
+        undone(is_paused),
+        lambda w: proxy_of(w.other).pause(),
+    )
+
+
+pause_rows("QueueOperator", jobs, folkmoot.Queue.status)
 
 # Schedule and cursor
 
@@ -689,6 +704,12 @@ row(
     lambda w: w.mine.schedule("r").forget(**w.timed),
     read(lambda o: o.schedule("r").describe(), lambda found: not found.fired),
     fire_once,
+)
+pause_rows("Schedule", lambda cluster: cluster.schedule("r"), folkmoot.Schedule.describe)
+row(
+    "Schedule.run_now",
+    lambda w: w.mine.schedule("r").run_now(**w.timed),
+    read(lambda o: o.schedule("r").describe(), lambda found: found.requested),
 )
 row(
     "Topic.delete_cursor",

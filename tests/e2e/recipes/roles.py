@@ -40,9 +40,6 @@ class Roles:
     def __init__(self, recipe, journal):
         self.recipe, self.journal = recipe, journal
 
-    def job_worker(self):
-        self._serve(self.recipe.make_worker(lambda job: self._perform(job.value, job)))
-
     def value_worker(self):
         self._serve(self.recipe.make_worker(self._compute))
 
@@ -52,15 +49,6 @@ class Roles:
 
         folkmoot.sync.Queue.worker = partialmethod(folkmoot.sync.Queue.worker, grace=grace)
         self._serve(self.recipe.make_worker(perform, size=10))
-
-    def pausable_worker(self):
-        self.journal.add("ready")
-        self.recipe.work(lambda job: self._perform([job.value, job.attempt], job))
-
-    def requester(self, key):
-        self.journal.add("ready")
-        for _ in range(20):
-            self.journal.add("accepted", self.recipe.put_once(key))
 
     def result_waiter(self, ticket):
         self.journal.add("ready")

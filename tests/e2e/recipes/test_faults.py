@@ -6,7 +6,6 @@ A fault strikes while the victim waits at the gate, in the middle of its work.
 
 import os
 import signal
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -55,71 +54,6 @@ def rig(store, fault, tmp_path, request, monkeypatch):
         yield stack.enter_context(Rig(tmp_path, url, restart, fault))
 
 
-def test_run_a_scheduled_job_now(rig):
-    recipe, journal = rig.load(recipes.RUN_NOW), rig.journal
-    rig.start_victim("job_worker")
-    recipe.run_now()
-    wait_until(lambda: journal.values("start"))
-    rig.start("job_worker", changes={"0 7 * * *": "* * * * * *"})
-    recipe.run_now()
-    with rig.inject_fault():
-        rig.open_gate()
-        wait_until(lambda: len(journal.values("done")) >= 3)  # the third is the schedule's
-        events = [event for _, event, _ in journal.entries() if event in ("start", "done")]
-    interrupted = ["start"] if rig.ends_session else []
-    expected = interrupted + ["start", "done"] * 3
-    assert events[: len(expected)] == expected
-    rig.stop_all()
-
-
-def test_pause_a_queue(rig):
-    recipe, journal = rig.load(recipes.PAUSE), rig.journal
-
-    def wait_for_idle_workers(count):
-        wait_until(lambda: recipe.paused.describe().waiting == count)
-
-    rig.start_victim("pausable_worker")
-    recipe.jobs.put(0)
-    wait_until(lambda: journal.values("start"))
-    rig.start("pausable_worker")
-    recipe.paused.set(1)
-    for number in range(1, 10):
-        recipe.jobs.put(number)
-    wait_for_idle_workers(1)
-    with rig.inject_fault():
-        rig.open_gate()
-        wait_until(lambda: not recipe.jobs.status().running)
-    wait_for_idle_workers(len(rig.processes))
-    if rig.fault in ("SIGSTOP", "restart"):  # the victim is alive, and now waits for the resumption
-        with rig.inject_fault():
-            wait_for_idle_workers(1 if rig.ends_session else 2)
-        wait_for_idle_workers(2)
-    assert [number for number, _ in journal.values("start")] == [0]
-    assert len(journal.values("done")) == (0 if rig.ends_session else 1)
-
-    recipe.paused.set(0)
-    wait_until(lambda: is_drained(recipe.jobs))
-    assert {number for number, _ in journal.values("done")} == set(range(10))
-    assert rig.ends_session or {attempt for _, attempt in journal.values("done")} == {1}
-    rig.stop_all()
-
-
-def test_avoid_duplicate_jobs(rig):
-    recipe, journal = rig.load(recipes.DUPLICATES), rig.journal
-    rig.start_victim("job_worker")
-    assert recipe.put_once("page")
-    wait_until(lambda: journal.values("start"))
-    rig.join(*rig.start("requester", "page", count=2))
-    assert sorted(journal.values("accepted")) == [False] * 39 + [True]
-    rig.start("job_worker")
-    with rig.inject_fault():
-        rig.open_gate()
-        wait_until(lambda: is_drained(recipe.jobs))
-    rig.stop_all()
-    assert journal.values("done") == ["page", "page"]
-    assert recipe.put_once("page")
-
-
 def test_get_a_status_and_result(rig):
     recipe, journal = rig.load(recipes.RESULT), rig.journal
     ticket = recipe.submit("scene")
@@ -154,25 +88,6 @@ def test_process_jobs_in_batches(rig):
     rig.stop_all()
     done = [number for batch in journal.values("done") for number in batch]
     assert sorted(done) == list(range(25))
-
-
-def test_drop_old_jobs(rig):
-    recipe, journal = rig.load(recipes.OLD_JOBS), rig.journal
-    recipe.put_expiring("first", 600)
-    rig.start_victim("value_worker")
-    wait_until(lambda: journal.values("start"))
-    recipe.put_expiring("second", 600)
-    rig.start("value_worker")
-    wait_until(lambda: "second" in journal.values("start"))
-    recipe.put_expiring("old", 0.2)
-    recipe.put_expiring("fresh", 600)
-    with rig.inject_fault():
-        time.sleep(0.2)  # the old job expires while both workers are busy
-        rig.open_gate()
-        wait_until(lambda: is_drained(recipe.jobs))
-    rig.stop_all()
-    repeated = ["first"] if rig.ends_session else []
-    assert sorted(journal.values("start")) == [*repeated, "first", "fresh", "second"]
 
 
 def test_compute_a_missing_value_once(rig):

@@ -3,7 +3,6 @@
 `tests/e2e/recipes` runs the same programs in several processes, under faults.
 """
 
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partialmethod
@@ -38,46 +37,6 @@ def after_each_job(hook):
 
     with mock.patch.object(Queue, "worker", worker):
         yield
-
-
-def runs_requested_during_a_run(recipe):
-    finish = threading.Event()
-    workers = [recipe.make_worker(lambda job: finish.wait(TIMEOUT_S)) for _ in range(2)]
-    with workers[0], workers[1]:
-        wait_until(lambda: recipe.runs.status().waiting == 2)
-        for _ in range(5):
-            recipe.run_now()
-        status = recipe.runs.status()
-        finish.set()
-    assert status.running == 1, "runs overlap"
-    assert status.blocked == 1, "runs pile up"
-
-
-def job_put_during_a_pause(recipe):
-    done, deliveries = [], []
-    with after_each_job(lambda: deliveries.append(1)), ThreadPoolExecutor() as pool, recipe.cluster:
-        pool.submit(recipe.work, lambda job: done.append(job.attempt))
-        wait_until(lambda: recipe.jobs.status().waiting)
-        recipe.paused.set(1)
-        recipe.jobs.put("invoice")
-        wait_until(lambda: recipe.paused.describe().waiting or len(deliveries) > 50)
-        assert len(deliveries) <= 50, "the worker spins"
-        assert (recipe.jobs.size(), done) == (1, []), "the job is gone"
-        recipe.paused.set(0)
-        assert wait_until(lambda: done) == [1]
-
-
-def repeated_requests(recipe):
-    assert [recipe.put_once(key) for key in "aab"] == [True, False, True], "a duplicate was added"
-    accepted = {}
-
-    def request_again(job):
-        if job.value not in accepted:
-            accepted[job.value] = recipe.put_once(job.value)
-
-    with recipe.make_worker(request_again):
-        wait_until(lambda: is_drained(recipe.jobs))
-    assert accepted == {"a": True, "b": True}, "a request during the run was lost"
 
 
 def job_that_always_raises(recipe):
@@ -138,15 +97,6 @@ def retry_among_new_jobs(recipe):
     assert batches == [["urgent"], ["retry"], ["a", "b"]], "a retry shares its batch"
 
 
-def expired_job(recipe):
-    recipe.put_expiring("old", -1)
-    recipe.put_expiring("fresh", 600)
-    done = []
-    with recipe.make_worker(done.append):
-        wait_until(lambda: is_drained(recipe.jobs))
-    assert done == ["fresh"], "an old job ran"
-
-
 def simultaneous_misses(recipe):
     compute, lock = mock.Mock(return_value=None), recipe.cluster.lock("computed/key")
     with ThreadPoolExecutor(3) as pool, lock:
@@ -174,34 +124,23 @@ def subscription_after_a_gap(recipe):
 
 
 SCENARIOS = {
-    runs_requested_during_a_run: recipes.RUN_NOW,
-    job_put_during_a_pause: recipes.PAUSE,
-    repeated_requests: recipes.DUPLICATES,
     job_that_always_raises: recipes.RESULT,
     job_that_never_reaches_the_end: recipes.RESULT,
     failure_just_after_the_result: recipes.RESULT,
     interrupted_batch: recipes.BATCHES,
     retry_among_new_jobs: recipes.BATCHES,
-    expired_job: recipes.OLD_JOBS,
     simultaneous_misses: recipes.COMPUTE_ONCE,
     subscription_after_a_gap: recipes.PATTERN,
 }
 
 # The scenario, the code to remove, what takes its place, and how the scenario then fails.
 REMOVALS = [
-    (runs_requested_during_a_run, ', key="digest"', "", "runs overlap"),
-    (runs_requested_during_a_run, ", size=2", "", "runs pile up"),
-    (job_put_during_a_pause, "worker.close()", "", "the worker spins"),
-    (job_put_during_a_pause, "job.put_back()", "", "the job is gone"),
-    (repeated_requests, "t.do(waiting.create, key, True, ttl=3600)", "", "a duplicate"),
-    (repeated_requests, "waiting.delete(job.value)", "", "during the run was lost"),
     (job_that_always_raises, "job.attempt <= 3", "True", "never gives up"),
     (job_that_never_reaches_the_end, ", attempts=0", "", "its waiters hang"),
     (failure_just_after_the_result, "t.do(job.release)", "", "overwritten"),
     (interrupted_batch, "first.check()", "", "acknowledged undone"),
     (retry_among_new_jobs, "first.attempt == 1 and ", "", "shares its batch"),
     (retry_among_new_jobs, "job.attempt > 1", "False", "shares its batch"),
-    (expired_job, 'time.time() < job.value["expires_at"]', "True", "an old job ran"),
     (simultaneous_misses, "not cache.contains(key)", "True", "each caller computes"),
     (subscription_after_a_gap, "isinstance(message, folkmoot.Resync)", "False", "not reported"),
     (subscription_after_a_gap, 'fnmatchcase(message.value["subject"], pattern)', "True", "other"),

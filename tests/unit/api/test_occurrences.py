@@ -32,12 +32,12 @@ def test_a_fractional_interval_neither_repeats_nor_skips_an_occurrence(interval,
         due = every.after(due)
 
 
-@pytest.mark.parametrize("zone", ["Asia/Tokyo", ZoneInfo("Asia/Tokyo"), "Mars/Base", "UTC", UTC])
-def test_an_interval_warns_that_it_ignores_a_zone(zone, caplog):
-    assert (
-        folkmoot.open("memory://").schedule("s", every=86400, timezone=zone).next_due % 86400 == 0
-    )
-    assert ("ignores timezone=" in caplog.text) == (zone not in ("UTC", UTC))
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", ZoneInfo("Asia/Tokyo"), "Mars/Base"])
+def test_an_interval_refuses_a_zone_other_than_utc(zone):
+    cluster = folkmoot.open("memory://")
+    assert cluster.schedule("s", every=86400, timezone=UTC).next_due % 86400 == 0
+    with pytest.raises(folkmoot.UsageError, match="only to a cron expression"):
+        cluster.schedule("s", every=86400, timezone=zone)
 
 
 def test_cron_knows_time_zones_and_summer_time() -> None:

@@ -21,6 +21,7 @@ from tests.support.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
 IGNORED = {
+    *("schedule.folkmoot_enrol", "schedule.folkmoot_pause"),
     *("subscribe", "unsubscribe", "withdraw", "group.send", "registry.send", "queue.limit"),
     *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
     *("queue.folkmoot_configure", "topic.folkmoot_configure", "folkmoot_leave_if_silent"),

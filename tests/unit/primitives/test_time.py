@@ -24,20 +24,23 @@ DAY_S = 86_400
 
 
 @pytest.mark.parametrize(
-    ("times", "due", "fires"),
+    ("times", "fires"),
     [
-        pytest.param([5, 10], 10, 10, id="in time"),
-        pytest.param([DAY_S + 5, 5, 10], DAY_S + 10, 10, id="the clock is put back"),
-        pytest.param([5, 47], 10, 40, id="several have passed"),
+        pytest.param([5, 10], 10, id="in time"),
+        pytest.param([DAY_S + 5, 5, 10], 10, id="the clock is put back"),
+        pytest.param([5, 47], 40, id="several have passed"),
     ],
 )
-async def test_a_schedule_picks_the_due_occurrence_after_clock_changes(
-    monkeypatch: pytest.MonkeyPatch, times: list[float], due: float, fires: float
-) -> None:
-    monkeypatch.setattr(schedule, "LOOK_S", 0)
-    monkeypatch.setattr(Every, "now", staticmethod(iter(times).__next__))
-    async with folkmoot.open("memory://") as cluster:
-        assert await cluster.schedule("s", every=10)._wait_until_due(due) == fires
+async def test_a_schedule_picks_the_due_occurrence_after_clock_changes(monkeypatch, times, fires):
+    async def job(firing):
+        ran.append(firing.due)
+
+    ran, clock = [], times[:1]
+    monkeypatch.setattr(Every, "now", staticmethod(lambda: clock[0]))
+    async with folkmoot.open("memory://") as cluster, cluster.schedule("s", every=10).worker(job):
+        for clock[0] in times:
+            await anyio.sleep(schedule.LOOK_S)
+    assert ran == [fires]
 
 
 async def test_the_job_runs_for_that_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,6 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.cancellation import shelter
-from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
 from tests.support.polling import wait_until
 from tests.support.processes import paused, run_python
@@ -341,14 +340,9 @@ def test_lost_jobs_run_alone_among_all_clusters_of_a_process(url):
     assert seen == [1] * 4
 
 
-@pytest.mark.parametrize("arguments", [(), (None,)])
-def test_key_none_means_no_key_and_discard_none_discards_all_dead_letters(
-    jobs, arguments, monkeypatch
-):
-    monkeypatch.setattr(unapplied, "_logged", {})
+def test_key_none_means_no_key_and_discard_deletes_all_dead_letters(jobs):
     for value in range(3):
         jobs.put(value, key=None)
     for task in [jobs.obtain(timeout=0), jobs.obtain(timeout=0)]:
         task.fail()
-    assert (jobs.discard(*arguments), left_in(jobs)) == (2, [(2, 0)])
-    assert len(unapplied._logged) == len(arguments)
+    assert (jobs.discard(), left_in(jobs)) == (2, [(2, 0)])

@@ -41,6 +41,7 @@ def test_dead_letters_count_towards_the_size_only_when_retried() -> None:
 def test_the_oldest_dead_letter_is_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
     harness = queue(3)
+    harness.version = 3  # the last one with a default limit
     bury(harness, 3)
     assert [one[0] for one in harness.query(1, "dead", 0, 9)] == [2, 3]
 
