@@ -41,8 +41,10 @@ def main() -> None:
         save(folder)
         for first in firsts:
             values.delete(f"key/{first}")
-        usual_s, erasing_s = save(folder), save(folder, "--erase-deleted")
-    print(f"usual {usual_s:.1f} s, erasing {erasing_s:.1f} s, ratio {erasing_s / usual_s:.1f}")
+        keeping_s, erasing_s = save(folder, "--keep-deleted"), save(folder)
+    print(
+        f"keeping {keeping_s:.1f} s, erasing {erasing_s:.1f} s, ratio {erasing_s / keeping_s:.1f}"
+    )
 
 
 if __name__ == "__main__":

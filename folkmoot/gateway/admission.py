@@ -1,4 +1,4 @@
-"""Checks a request's Host, Origin, token and size before any handler runs."""
+"""Checks a request's user, Host, Origin, token and size before any handler runs."""
 
 import functools
 import ipaddress
@@ -11,7 +11,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 import folkmoot
 from folkmoot.gateway import stream_cookie
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.connection import DISCONNECTED, IS_EXCESS
+from folkmoot.gateway.connection import DISCONNECTED, IS_EXCESS, REFUSAL
 from folkmoot.gateway.dispatch import Dispatcher
 from folkmoot.gateway.problems import Problem, invalid, overloaded, problem_of
 from folkmoot.gateway.state import Gateway
@@ -47,6 +47,8 @@ class Admission:
             if scope["state"][IS_EXCESS] and path != "/healthz":
                 raise overloaded("connections", self._gateway.settings.limits.connections)
             if path not in _PROBES:
+                if refusal := scope["state"][REFUSAL]:
+                    raise Problem(403, "permission_denied", refusal)
                 self._check_site(headers)
             if path.startswith("/v1/"):
                 await self._admit(headers, scope, receive, send)

@@ -13,11 +13,14 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from folkmoot.gateway.problems import Problem, invalid, overloaded
 from folkmoot.gateway.settings import Limits
+from folkmoot.system.local_users import LocalUsers
 
 DISCONNECTED = "folkmoot.disconnected"
 """In a request's `state`: a future that is done once the caller has closed or half-closed."""
 IS_EXCESS = "folkmoot.is_excess"
 """In a request's `state`: whether its connection was opened beyond the connection limit."""
+REFUSAL = "folkmoot.refusal"
+"""In a request's `state`: why the local user who sent it is refused, or ""."""
 _PIPELINE_MAX = 16
 _EXCESS_MAX = 128
 _EXCESS_S = 1.0
@@ -33,13 +36,23 @@ class Connection(HttpToolsProtocol):
     timers for each request.
     """
 
-    def __init__(self, limits: Limits, excess: "dict[Connection, None]", **options: Any) -> None:
-        """All connections share `excess`, which holds those over the limit, oldest first."""
+    def __init__(
+        self,
+        limits: Limits,
+        excess: "dict[Connection, None]",
+        users: LocalUsers | None,
+        **options: Any,
+    ) -> None:
+        """All connections share `excess`, which holds those over the limit, oldest first.
+
+        `users` are the local users to serve, or None for anyone.
+        """
         super().__init__(**options)
         self._limits = limits
         self._excess = excess
+        self._users = users
         self._disconnected: asyncio.Future[None] = self.loop.create_future()
-        self.app_state = {DISCONNECTED: self._disconnected, IS_EXCESS: False}
+        self.app_state = {DISCONNECTED: self._disconnected, IS_EXCESS: False, REFUSAL: ""}
         self._receiving_since: float | None = time.monotonic()
         self._stalled_since: float | None = None
         self._header_bytes = 0
@@ -55,6 +68,8 @@ class Connection(HttpToolsProtocol):
         If more than `_EXCESS_MAX` such connections are open, close the oldest at once.
         """
         super().connection_made(transport)
+        if self._users is not None:
+            self.app_state[REFUSAL] = self._users.refusal(transport.get_extra_info("socket"))
         if len(self.connections) - len(self._excess) <= self._limits.connections:
             self._check()
             return

@@ -28,8 +28,8 @@ _RETRY_S = 1.0
 class _Handshake(asyncio.Transport):
     """A connection's transport until its handshake has ended. Closing it cancels the handshake."""
 
-    def __init__(self, task: asyncio.Task[None]) -> None:
-        super().__init__()
+    def __init__(self, task: asyncio.Task[None], sock: socket.socket) -> None:
+        super().__init__({"socket": sock})
         self._task = task
 
     def write(self, data: object) -> None:
@@ -52,7 +52,7 @@ class HttpsConnection(Connection):
         self._handshake = self.loop.create_task(self._shake_hands(sock, certificate))
 
     async def _shake_hands(self, sock: socket.socket, certificate: HttpsCertificate) -> None:
-        handshake = _Handshake(self._handshake)
+        handshake = _Handshake(self._handshake, sock)
         super().connection_made(handshake)
         try:
             with suppress(OSError):  # anyone can fail a handshake, so that is not logged

@@ -40,6 +40,7 @@ class Settings:
     https_cert: str | None = None
     https_key: str | None = None
     insecure: bool = False
+    allowed_users: tuple[str, ...] = ()
     allowed_hosts: tuple[str, ...] = ()
     allowed_origins: tuple[str, ...] = ()
     limits: Limits = Limits()

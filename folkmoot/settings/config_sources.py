@@ -276,6 +276,7 @@ _FLAGS = {
     "join.votes": "reader",
     "tls.directory": "tls",
     "tls.insecure": "insecure",
+    "allowed_users": "allow-user",
 }
 """Settings whose flags have another name."""
 

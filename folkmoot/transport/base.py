@@ -30,7 +30,7 @@ from anyio.abc import TaskGroup
 from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.cancellation.uncancelled import UncancelledTasks
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.errors import RemoteProtocolError, UsageError
+from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.link import (
     CLOSE_TIMEOUT_S,
@@ -211,7 +211,7 @@ class BaseLink(abc.ABC):
     identity: str | None = None
     certificate_ends_at = math.inf
     immediate = False
-    farewell: Callable[[RemoteProtocolError], bytes] | None = None
+    farewell: Callable[[FolkmootError], bytes] | None = None
     is_full = False
     on_room: Callable[[], None] | None = None
     on_partial: Callable[[], None] | None = None
@@ -348,12 +348,16 @@ class BaseLink(abc.ABC):
                 # The receiver may just have raised the size limit, so retry an oversized frame.
                 frames = reader.feed(b"") if reader.blocked and not self.closed else []
         except RemoteProtocolError as error:
-            if self.farewell is not None:
-                self.send(self.farewell(error))
-            self.close(str(error))
+            self.refuse(error)
         except Exception as error:  # noqa: BLE001 - re-raised by the transport's block
             self.abort(f"its receiver failed: {error!r}")
             self._owner.fail(error, f"{self.remote}'s frames were received")
+
+    def refuse(self, error: FolkmootError) -> None:
+        """Close the link, after telling the peer why if the owner has set `farewell`."""
+        if self.farewell is not None:
+            self.send(self.farewell(error))
+        self.close(str(error))
 
     def _peer_ended(self) -> None:
         """Close after the peer's EOF. The reason mentions any incomplete frame."""

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Protocol, Self, runtime_checkable
 
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.errors import FolkmootError
 from folkmoot.transport.frame import Frame
 
 SEND_BUFFER_BYTES_MAX = 64 << 20
@@ -57,8 +57,10 @@ class Link(Protocol):
     """Set by an owner that batches its own output. Each `send` then writes immediately, if the
     transport supports that (see Transport.can_write_at_once).
     """
-    farewell: Callable[[RemoteProtocolError], bytes] | None
-    """Set by the owner: returns the final frames to send when the peer violates the protocol."""
+    farewell: Callable[[FolkmootError], bytes] | None
+    """Set by the owner: returns the final frames to send when the peer violates the protocol, or
+    its user is refused.
+    """
     is_full: bool
     """Whether the send buffer is backed up, so the owner should postpone non-urgent data."""
     on_room: Callable[[], None] | None

@@ -15,6 +15,7 @@ closed. Otherwise an overloaded server would spend all its time on clients that 
 
 With `credentials`, all links use TLS and have an `identity`. Handshakes are limited
 (`handshakes.py`), and a link is closed when its certificate expires or a trusted CA is removed.
+With `users`, a link from any other user is closed before it delivers a frame.
 """
 
 from __future__ import annotations
@@ -37,10 +38,11 @@ import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.errors import ConfigError, ConnectionLost
+from folkmoot.core.errors import ConfigError, ConnectionLost, PermissionDenied
 from folkmoot.core.runtime.backend import running_backend
 from folkmoot.system import event_loop
 from folkmoot.system.descriptors import is_one_of_the_last, room_for_links
+from folkmoot.system.local_users import LocalUsers
 from folkmoot.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
 from folkmoot.transport.address import (
     cause_of,
@@ -62,6 +64,7 @@ from folkmoot.transport.link import (
     Receiver,
 )
 from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
+from folkmoot.transport.refusal_log import RefusalLog
 from folkmoot.transport.resolver import Resolver
 from folkmoot.transport.secure_link import SecureLink
 from folkmoot.transport.secure_stream import SecureStream
@@ -101,6 +104,7 @@ class TcpTransport(BaseTransport):
             with TCP_USER_TIMEOUT. Otherwise a link that loses all packets stays open for minutes,
             and TCP's backoff keeps it silent for as long again after the network recovers.
         credentials: The certificates for mutual TLS, or None for plaintext.
+        users: The local users whose plaintext connections are accepted, or None for anyone.
     """
 
     def __init__(
@@ -111,12 +115,14 @@ class TcpTransport(BaseTransport):
         close_timeout_s: float = CLOSE_TIMEOUT_S,
         silence_max_s: float = SILENCE_MAX_S,
         credentials: Credentials | None = None,
+        users: LocalUsers | None = None,
     ) -> None:
         super().__init__(
             send_buffer_bytes_max=send_buffer_bytes_max, close_timeout_s=close_timeout_s
         )
         self.silence_max_s = silence_max_s
         self.credentials = credentials
+        self.users = users
         self._proofs: dict[BaseLink, Proof] = {}
         self._streams = streams
         self._resolver = Resolver(self.start_soon)
@@ -304,6 +310,7 @@ class _TcpListener(abc.ABC):
         self._scope = anyio.CancelScope()
         self._stopped = anyio.Event()
         self._handshakes = Handshakes(self.address)
+        self._refusals = RefusalLog(logger)
 
     async def aclose(self) -> None:
         self._scope.cancel()
@@ -341,6 +348,17 @@ class _TcpListener(abc.ABC):
                     )
                 await anyio.sleep(_EXHAUSTED_PAUSE_S)
 
+    def _refusal(self, sock: Any) -> str:
+        """Return why the user who made this connection is refused, or "" to admit it."""
+        users = self._owner.users
+        return "" if users is None else users.refusal(sock)
+
+    def _attach(self, refusal: str, link: BaseLink) -> None:
+        """Give a link its receiver. If there is a `refusal`, close the link with that reason."""
+        if self._owner.accept(link, self._on_link, self.address) and refusal:
+            self._refusals.add(f"refusing {link.remote}", refusal, anyio.current_time())
+            link.refuse(PermissionDenied(refusal))
+
     def _new_tls(self) -> Tls:
         credentials = self._owner.credentials
         assert credentials is not None, "TLS needs credentials"
@@ -374,7 +392,10 @@ class _ProtocolListener(_TcpListener):
             if failure is not None:
                 raise failure
             return
-        made = [loop.connect_accepted_socket(self._make_link, sock) for sock in accepted]
+        made = [
+            loop.connect_accepted_socket(partial(self._make_link, self._refusal(sock)), sock)
+            for sock in accepted
+        ]
         with anyio.CancelScope(shield=True):  # closing the listener must not cancel new links
             ends = await asyncio.gather(*made, return_exceptions=True)
         for sock, end in zip(accepted, ends, strict=True):
@@ -421,14 +442,11 @@ class _ProtocolListener(_TcpListener):
         except OSError as error:
             return accepted, error
 
-    def _make_link(self) -> ProtocolLink:
-        owner = self._owner
+    def _make_link(self, refusal: str) -> ProtocolLink:
+        owner, attach = self._owner, partial(self._attach, refusal)
         return PlainLink(
-            owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s, self._made
+            owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s, attach
         )
-
-    def _made(self, link: ProtocolLink) -> None:
-        self._owner.accept(link, self._on_link, self.address)
 
 
 def _remote_of(sock: socket.socket) -> str:
@@ -459,7 +477,7 @@ class _StreamListener(_TcpListener):
             raise
         remote = await _prepare(stream, self._owner.silence_max_s)
         if self._owner.credentials is None:
-            self._hand_out(stream, remote, None)
+            self._hand_out(stream, remote, None, self._refusal(_raw_socket(stream)))
         else:
             self._owner.start_soon(
                 self._handshakes.run, partial(self._secure, stream, remote), remote
@@ -472,11 +490,13 @@ class _StreamListener(_TcpListener):
         await secured.shake_hands()
         self._hand_out(secured, remote, tls)
 
-    def _hand_out(self, stream: ByteStream, remote: str, tls: Tls | None) -> None:
+    def _hand_out(
+        self, stream: ByteStream, remote: str, tls: Tls | None, refusal: str = ""
+    ) -> None:
         link = StreamLink(self._owner, stream, remote, self._frame_bytes_max)
         self._owner.identify(link, tls)
-        self._owner.accept(link, self._on_link, self.address)
-        self._owner.start(link)  # even if `accept` failed, because `run` closes the stream
+        self._attach(refusal, link)
+        self._owner.start(link)  # even if that failed, because `run` closes the stream
 
 
 async def _open_stream(ip: str, port: int) -> SocketStream:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from folkmoot.cli.common.allowed_users import allow_user_option
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
 
@@ -36,8 +37,9 @@ CAUGHT_UP_LAG = 50
 
 @click.command(cls=CliCommand)
 @click.option("--quick", is_flag=True, help="Run for half the time.")
+@allow_user_option
 @click.pass_obj
-def demo(options: Options, quick: bool) -> int:
+def demo(options: Options, quick: bool, allowed_users: tuple[str, ...]) -> int:
     """Run a three-server failover demo.
 
     Starts three local servers in a temporary directory, with clients that use a counter, map,
@@ -51,6 +53,7 @@ def demo(options: Options, quick: bool) -> int:
     from folkmoot.cli.local.processes import local_cluster
 
     with local_cluster(nodes=3, port=0) as cluster:
+        cluster.allow_users(allowed_users)
         return running.run(lambda signals: show(options.out, cluster, 0.5 if quick else 1.0))
 
 

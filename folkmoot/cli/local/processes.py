@@ -68,6 +68,7 @@ class LocalServer:
     """Its --machine options."""
     process: subprocess.Popen[bytes] | None = None
     admin_address: str = ""
+    allowed_users: Sequence[str] = ()
     joined_as: int = 0
     """The server's current member ID, or 0 until known. It differs from `node_id` if the server has
     rejoined as a new member.
@@ -98,7 +99,8 @@ class LocalServer:
             "--set=admin.anonymous_actions=true",
             "--set=admin.browse_data=true",
         ]
-        more = [*machines, *(page if self.admin_address else ())]
+        users = [f"--allow-user={user}" for user in self.allowed_users]
+        more = [*machines, *users, *(page if self.admin_address else ())]
         return ["server", "--config", str(self.config_path), *more]
 
     @property
@@ -206,6 +208,11 @@ class LocalCluster:
                 (port,) = self.ports.pick(1)
             server.admin_address = f"{HOST}:{port}"
             taken.add(server.admin_address)
+
+    def allow_users(self, users: Sequence[str]) -> None:
+        """Let further local users connect to each server, from its next start."""
+        for server in self.servers:
+            server.allowed_users = users
 
     def page(self, node_id: int) -> str:
         """Return the URL of a server's web console. Call `add_pages` first."""

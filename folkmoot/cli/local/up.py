@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from folkmoot.cli.common.allowed_users import allow_user_option
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import CannotStart, ExitCode
 from folkmoot.cli.common.invocation import typed
@@ -64,6 +65,7 @@ WATCH_INTERVAL_S = 0.3
 @machine_option
 @click.option("--add", is_flag=True, help="Add a server to the running cluster at --url.")
 @click.option("--tls", is_flag=True, help="Enable TLS and create the certificates.")
+@allow_user_option
 @click.option("--gateway", is_flag=True, help="Also serve the HTTP API, on --port plus 80.")
 @click.option("--verbose", is_flag=True, help="Show the full server logs.")
 @click.pass_obj
@@ -75,6 +77,7 @@ def up(
     machines: tuple[str, ...],
     add: bool,
     tls: bool,
+    allowed_users: tuple[str, ...],
     gateway: bool,
     verbose: bool,
 ) -> int:
@@ -103,10 +106,13 @@ def up(
         if nodes or port or data or tls:
             raise click.UsageError("--add cannot be used with --nodes, --port, --data or --tls")
         ready_s = options.at_least(READY_TIMEOUT_S)
-        code = running.run(lambda signals: add_server(options, machines), is_stream=True)
+        code = running.run(
+            lambda signals: add_server(options, machines, allowed_users), is_stream=True
+        )
         return ExitCode.OK if code > 128 else code
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
         cluster.add_pages()
+        cluster.allow_users(allowed_users)
         teller = Teller(options.out, cluster, verbose=verbose)
         http = local_gateway(options, cluster, port) if gateway else contextlib.nullcontext("")
         ready_s = options.at_least(READY_TIMEOUT_S)
@@ -133,6 +139,7 @@ async def local_gateway(
         max_ttl_s=DEFAULT_MAX_TTL_S,
         client=ClientConfig(tls=TlsConfig(directory=str(cluster.certificate or ""))),
         timeout_s=options.timeout,
+        allowed_users=tuple(cluster.servers[0].allowed_users),
     )
     with telling_warnings(options):
         async with server.serve(chosen) as gateway:
@@ -160,7 +167,9 @@ async def serve(
     return ExitCode.UNAVAILABLE
 
 
-async def add_server(options: Options, machines: Sequence[str]) -> int:
+async def add_server(
+    options: Options, machines: Sequence[str], allowed_users: Sequence[str] = ()
+) -> int:
     """Add a server to the running cluster at --url, and remove it again on cancellation."""
     import anyio
 
@@ -175,6 +184,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
     tls, has_left = options.load().client.tls.directory, False
     named = "".join(f" --machine {one}" for one in machines)
     with newcomer(addresses_of(options.url), machines, tls, lambda: has_left) as server:
+        server.allowed_users = allowed_users
         server.start()
         address = server.member.client_address
 
@@ -253,7 +263,7 @@ class Teller:
         lines += ["", f"Web console:  {_bold(page, self.out.use_colour)}"]
         exports = [shell.export_command("FOLKMOOT_URL", cluster.url)]
         if cluster.certificate is not None:
-            lines.append(f"It asks for a token: {typed('folkmoot token issue me')}")
+            lines.append(f"It asks for a token: {typed('folkmoot token issue me --full-access')}")
             exports.append(shell.export_command("FOLKMOOT_TLS_DIRECTORY", str(cluster.certificate)))
         here = "" if typed(TRY[0]) == TRY[0] else " in this directory"
         lines += [

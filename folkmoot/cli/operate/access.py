@@ -161,12 +161,23 @@ def access() -> None:
 
 
 def _set_rules(
-    options: Options, who: str, what: str, actions: tuple[str, ...], allows: bool | None
+    options: Options,
+    who: str,
+    what: str,
+    actions: tuple[str, ...],
+    allows: bool | None,
+    *,
+    must_apply: bool = False,
 ) -> int:
     with _as_bad_parameter():
         check_rule(who, what, actions, allows)
 
     async def use(directory: _Directory) -> None:
+        if must_apply and not (await directory.policy()).is_on:
+            raise UsageError(
+                f"access control is off, so this rule would not stop {who}. Allow what your "
+                "clients need, and run `folkmoot access on`. To prepare the rule, pass --for-later"
+            )
         is_unmatched = False
         if allows is False and what != EVERYTHING:
             with suppress(PermissionDenied):  # an administrator can be denied a name too
@@ -209,8 +220,9 @@ def allow(options: Options, who: str, what: str, actions: tuple[str, ...]) -> in
 @WHO
 @WHAT
 @click.argument("actions", type=ACTION, nargs=-1, metavar="[ACTION]...")
+@click.option("--for-later", is_flag=True, help="Store the rule although access control is off.")
 @click.pass_obj
-def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
+def deny(options: Options, who: str, what: str, actions: tuple[str, ...], for_later: bool) -> int:
     """Deny actions on WHAT to WHO.
 
     Denies all actions if none is given. Deny rules override allow rules. A session that loses
@@ -227,7 +239,9 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
     others raise PermissionDenied. A lease ends by the same rule. Its grants become
     available when it would have expired; `folkmoot unlock NAME` frees one sooner.
     """
-    return _set_rules(options, who, what, actions or ACTIONS, allows=False)
+    return _set_rules(
+        options, who, what, actions or ACTIONS, allows=False, must_apply=not for_later
+    )
 
 
 @access.command(cls=CliCommand)
@@ -418,13 +432,17 @@ def token() -> None:
 @click.option(
     "--days", type=Days(1, 3650), default=365, help="Days until it expires.  [default 365]"
 )
+@click.option("--full-access", is_flag=True, help="Issue it although access control is off.")
 @click.pass_obj
-def issue(options: Options, name: str, days: int) -> int:
+def issue(options: Options, name: str, days: int, full_access: bool) -> int:
     """Create and print a token for the client NAME.
 
     The token is shown only once, because the cluster stores only its hash. The client needs the
     token in FOLKMOOT_TLS_TOKEN, and a directory with the cluster's ca.crt in
     FOLKMOOT_TLS_DIRECTORY.
+
+    While access control is off, a token can read and change everything, so the first one for a
+    NAME needs --full-access.
 
     If the cluster has no room for another token, those that expired first are revoked.
     """
@@ -441,6 +459,14 @@ def issue(options: Options, name: str, days: int) -> int:
     ends = datetime.now(UTC) + timedelta(days=days)  # noqa: TID251 - it ends by the time of day
 
     async def use(directory: _Directory) -> None:
+        policy = await directory.ask("show_policy")
+        # Refusing a renewal would go unnoticed until the client's token had expired.
+        is_renewal = any(who == name for _, who, _ in policy["tokens"])
+        if not (policy["on"] or full_access or is_renewal):
+            raise UsageError(
+                "access control is off, so this token could read and change everything. Allow "
+                "what your clients need and run `folkmoot access on`, or pass --full-access"
+            )
         ends_at = int(ends.timestamp())
         number = await _add_token(directory, name, hash_secret(secret.encode()), ends_at)
         options.applied = "yes"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from folkmoot.cli.common.allowed_users import allow_user_option
 from folkmoot.cli.common.argument_types import Number
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
@@ -41,7 +42,8 @@ keeps scanning the objects of requests in flight.
 )
 @click.option("--https-cert", metavar="FILE", help="Serve HTTPS with this PEM certificate chain.")
 @click.option("--https-key", metavar="FILE", help="The private key of --https-cert.")
-@click.option("--insecure", is_flag=True, help="Listen beyond loopback without HTTPS or tokens.")
+@click.option("--insecure", is_flag=True, help="Admit anyone, also without HTTPS or tokens.")
+@allow_user_option
 @click.option(
     "--allow-host",
     "allowed_hosts",

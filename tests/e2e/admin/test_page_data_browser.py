@@ -178,7 +178,7 @@ def test_a_token_saves_values_up_to_the_limit(scene):
     page, text = scene.page, scene.page.get_by_label("Value as JSON")
     scene.run("set x k old")
     scene.go("resource?name=x")
-    page.get_by_label("Token").fill(scene.run("token issue me"))
+    page.get_by_label("Token").fill(scene.run("token issue me --full-access"))
     press(page, "Sign in")
     press(page, "Edit")
     text.fill('"' + "\\u0001" * 65_000 + '"')  # each byte takes seven in the request

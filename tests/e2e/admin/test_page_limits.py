@@ -19,7 +19,7 @@ def sign_in(page, token):
 
 @pytest.mark.parametrize("scene", [True], indirect=True)
 def test_a_server_that_has_served_no_client_shows_the_limits(scene):
-    token, server = scene.run("token issue me"), scene.cluster.server(scene.here)
+    token, server = scene.run("token issue me --full-access"), scene.cluster.server(scene.here)
     server.kill()
     server.start()
     wait_until(lambda: scene.start("", "check").wait() == 0, timeout_s=60)

@@ -21,7 +21,7 @@ def site():
         cluster.add_pages()
         cluster.start()
         anyio.run(cluster.wait_ready, 30)
-        for line in "set x k v", "token issue me":
+        for line in "set x k v", "token issue me --full-access":
             with running(cluster.url, *line.split()) as command:
                 token = command.communicate()[0].strip()
         folder, _ = certificates.issue(cluster.directory / "certs", "client", "nobody")

@@ -77,7 +77,7 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
         until(lambda: is_whole(cluster))
         url, config = cluster.url, f"--config {cluster.server(1).config_path}"
         run(url, "set PLANTED PLANTED PLANTED")
-        token = run(url, "token issue me").strip()
+        token = run(url, "token issue me --full-access").strip()
         assert "WARNING election timeout: 0.5 s on member 1" in findings(url)
         assert "-> Use the same raft.election_timeout_s" in run(url, "doctor")
         run(url, "debug up", FOLKMOOT_TLS_TOKEN=token)

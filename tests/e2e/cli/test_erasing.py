@@ -47,7 +47,7 @@ def test_deleted_data_is_erased(server, source):
     jobs.put("secret dead letter")
     cluster.map("history", history=10).set("key", "secret")
     cluster.topic("topic").publish("secret")
-    cli("snapshot save earlier.fm", url=url)
+    cli("snapshot save earlier.fm --keep-deleted", url=url)
     customers.delete("secret key")
     customers.modify("kept expiry", lambda _: 1)
     customers.set("overwritten", 2)
@@ -66,9 +66,9 @@ def test_deleted_data_is_erased(server, source):
     cluster.close()  # a session keeps the results that its client has not acknowledged
     if source:
         stop()
-    cli(f"snapshot save usual.fm {source}", url=url)
+    cli(f"snapshot save usual.fm --keep-deleted {source}", url=url)
     assert has_secret("usual.fm")
-    saved = cli(f"snapshot save clean.fm --erase-deleted --json {source}", url=url)
+    saved = cli(f"snapshot save clean.fm --json {source}", url=url)
     assert json.loads(saved.out)["erased"]
     cli("snapshot restore clean.fm --embedded --data-dir new")
     assert not has_secret("clean.fm", *Path("new").rglob("*"))
@@ -88,12 +88,12 @@ def test_deleted_data_that_an_earlier_release_kept_is_erased_or_reported(server,
         patch.setattr(_map_compaction, "_blanked", lambda values, _: values)
         cluster.map("customers").set_many({"ann": "secret", **LIVE})
         cluster.map("customers").delete("ann")
-        cli("snapshot save earlier.fm", url=url)
+        cli("snapshot save earlier.fm --keep-deleted", url=url)
         stop()
     with monkeypatch.context() as patch:
         patch.setattr(OverlayFiles, "free_bytes", lambda _: 30_000)
-        saved = cli("snapshot save full.fm --erase-deleted --data data")
+        saved = cli("snapshot save full.fm --data data")
     assert "may still contain deleted data" in saved.err
     assert has_secret("full.fm")
-    assert "deleted data:" not in cli("snapshot save clean.fm --erase-deleted --data data").err
+    assert "deleted data:" not in cli("snapshot save clean.fm --data data").err
     assert not has_secret("clean.fm")

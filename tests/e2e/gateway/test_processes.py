@@ -91,7 +91,7 @@ def test_up_prints_working_curl_lines(flags):
             env = os.environ | dict(re.findall(r"export (\w+)=(.*)", text))
             if flags:
                 env["TOKEN"] = subprocess.check_output(
-                    [*PROGRAM, "token", "issue", "me"], env=env, text=True
+                    [*PROGRAM, "token", "issue", "me", "--full-access"], env=env, text=True
                 ).strip()
             _, added, grant, events = (
                 subprocess.run(f"{line} -sm 2", shell=True, env=env, capture_output=True).stdout

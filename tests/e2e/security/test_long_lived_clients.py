@@ -90,7 +90,7 @@ def site(tmp_path, monkeypatch):
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 @pytest.mark.rotating
 def test_fork_and_gateway_follow_a_moved_cluster(site):
-    tokens = {name: site.run(f"token issue {name}") for name in ("busy", "quiet")}
+    tokens = {name: site.run(f"token issue {name} --full-access") for name in ("busy", "quiet")}
     gateway = running(site.url, client=ClientConfig.from_environment(), limits=Limits(tokens=1))
     api = site.stack.enter_context(site.portal.wrap_async_context_manager(gateway))
 
@@ -115,7 +115,7 @@ def test_fork_and_gateway_follow_a_moved_cluster(site):
 def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
     monkeypatch.setattr(renewal, "POLL_S", 0.02)
     file, digest = site.directory / "token", lambda token: hash_secret(token.encode())
-    file.write_text(old := site.run("token issue app"))
+    file.write_text(old := site.run("token issue app --full-access"))
     config = ClientConfig(tls=TlsConfig(directory=site.root, token_file=str(file)))
     with folkmoot.sync.open(config=config) as cluster:
         with cluster.lock("l") as held:
@@ -124,11 +124,14 @@ def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
             for mistake, logged in [
                 ("", "must contain one token"),
                 (old[:-1], "did not accept"),
-                (site.run("token issue other"), "is for client/other, but this client is"),
+                (
+                    site.run("token issue other --full-access"),
+                    "is for client/other, but this client is",
+                ),
             ]:
                 file.write_text(mistake)
                 wait_until(lambda text=logged: text in caplog.text)
-            file.write_text((new := site.run("token issue app")) + "\r\n", "utf-16")
+            file.write_text((new := site.run("token issue app --full-access")) + "\r\n", "utf-16")
             wait_until(lambda: session.token_hash == digest(new))
             site.run(f"token revoke {digest(old).hex()[:12]}")
             cluster.map("m").set("k", 1, fence=held)
@@ -137,7 +140,7 @@ def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
         wait_until(lambda: not cluster.session_remaining())
         with pytest.raises(folkmoot.PermissionDenied):
             cluster.map("m").get("k")
-        file.write_text(site.run("token issue app"))
+        file.write_text(site.run("token issue app --full-access"))
         cluster.wait_ready(30)
         assert cluster.map("m").get("k") == 1
     assert old[5:-1] not in caplog.text
@@ -147,7 +150,7 @@ def test_renewed_token_keeps_the_session(site, monkeypatch, caplog):
 @pytest.mark.rotating
 def test_a_session_lost_to_an_expired_token_names_the_token(site, monkeypatch):
     file = site.directory / "token"
-    file.write_text(site.run("token issue app"))
+    file.write_text(site.run("token issue app --full-access"))
     tls = TlsConfig(directory=site.root, token_file=str(file))
     with folkmoot.sync.open(config=ClientConfig(tls=tls, session_timeout_s=2)) as cluster:
         counter = cluster.counter("c")
@@ -158,7 +161,10 @@ def test_a_session_lost_to_an_expired_token_names_the_token(site, monkeypatch):
 
 
 def test_a_token_in_the_wrong_place_is_never_printed_or_stored(site, monkeypatch):
-    token, kept = site.run("token issue app"), site.run("token issue app")
+    token, kept = (
+        site.run("token issue app --full-access"),
+        site.run("token issue app --full-access"),
+    )
     secret = token.partition(":")[2]
     lines = ["token issue {}", "access deny {} '*'", "access quota {} --rate 5", "token {}"]
     lines += ["token revoke {}0", f"token revoke {secret}", "--url {} ls", "--config {} ls"]
@@ -183,7 +189,9 @@ def test_a_token_in_the_wrong_place_is_never_printed_or_stored(site, monkeypatch
 
 
 def test_gateway_reports_and_remembers_a_refusal(site, monkeypatch):
-    first, second, other = (site.run(f"token issue {name}") for name in ("shop", "shop", "billing"))
+    first, second, other = (
+        site.run(f"token issue {name} --full-access") for name in ("shop", "shop", "billing")
+    )
     site.run("access quota shop --sessions 1")
     limits = Limits(unverified_tokens=1)
     gateway = running(site.url, client=ClientConfig.from_environment(), limits=limits)

@@ -26,7 +26,7 @@ class Applications:
         run(f"certs issue client shop --days {VALID_DAYS}")
         run("certs issue client scripts --days 1000")
         for name in "billing", "cron":
-            issued = run(f"token issue {name} --days {VALID_DAYS}")
+            issued = run(f"token issue {name} --days {VALID_DAYS} --full-access")
             Path(f"{name}.token").write_text(issued["token"])
         run("access allow '*' '*' write lock")
         run("access on")

@@ -164,7 +164,8 @@ def gateway(system):
         assert "needs downtime" in system.upgrade("tls.enabled=true", succeeds=False)
         system.run(ENABLE_TLS)
         system.wait_rolled_out()
-        options = '--cacert /etc/folkmoot/tls/ca.crt --oauth2-bearer "$(fm token issue app)"'
+        token = system.run("fm token issue app --full-access")
+        options = f"--cacert /etc/folkmoot/tls/ca.crt --oauth2-bearer {token}"
         assert add("https", options) == '{"value":2}'
         system.start_holder()
     with system.keeping_the_lock("renew the certificates and the CA"):

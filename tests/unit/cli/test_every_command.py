@@ -46,7 +46,13 @@ READS_WITHOUT_A_SESSION = {  # with the exit code at a server that is joining
     "status --sessions": 69,
 }
 OPENS_A_SESSION = [
-    *("access allow a m read", "access deny a m", "access ls", "access off", "access on"),
+    *(
+        "access allow a m read",
+        "access deny a m --for-later",
+        "access ls",
+        "access off",
+        "access on",
+    ),
     *("access quota a", "access remove a m", "access test a m read", "add s 1", "bench"),
     *("clear m", "codec m", "configure m", "counter n add", "cron c @daily true", "del m k"),
     *("elect e true", "explain m", "export --all", "get m k", "group g", "ids i next"),

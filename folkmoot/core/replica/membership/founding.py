@@ -64,6 +64,10 @@ class Introduction:
     """
     claim: str = ""
     """Why the member delays bootstrapping, if another cluster still lists it as a member."""
+    has_keyring: bool | None = None
+    """Whether the member encrypts its data, or None if it did not say. This is not part of
+    `beginning`, because a member may gain a keyring after the cluster ID was derived from that.
+    """
 
     @property
     def has_cluster(self) -> bool:
@@ -111,9 +115,10 @@ def _shared_settings(identity: Identity) -> dict[str, Any]:
 class Founding:
     """One member's side of the bootstrap protocol. `next` returns the identity to store next."""
 
-    def __init__(self, identity: Identity) -> None:
+    def __init__(self, identity: Identity, *, has_keyring: bool = False) -> None:
         self.identity = identity
         """The identity that is currently on disk."""
+        self._has_keyring = has_keyring
         self._others = self._listed(identity).members.keys() - {identity.node_id}
         self._settings = _shared_settings(identity)
         self.refusals: dict[NodeId, str] = {}
@@ -204,6 +209,9 @@ class Founding:
             different += ": restore all members with the same backup, --bump and --after INDEX"
         if different:
             return f"it was started with {different}"
+        if theirs.has_keyring not in (None, self._has_keyring):
+            who = "this server" if theirs.has_keyring else "it"
+            return f"{who} would store the data in plaintext: set storage.keyring on all members"
         if own.has_cluster:
             if theirs.cluster_id == own.cluster_id:
                 return ""

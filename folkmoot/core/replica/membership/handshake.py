@@ -131,6 +131,7 @@ class PeerHandshake:
             "beginning": reported.beginning,
             **({"machines": reported.machines} if reported.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
+            "has_keyring": bool(self._member.config.storage.keyring),
             "receipts": True,  # see core/server/link_monitor.py
             "started_at": self._member.started_at,
             "election_timeout_ms": int(1000 * self._member.config.raft.election_timeout_s),
@@ -428,6 +429,7 @@ def _parse_introduction(
     is_founded: Any = announced.get("is_founded")
     beginning: Any = announced.get("beginning")
     machines, claim = announced.get("machines", []), announced.get("claim", "")
+    has_keyring = announced.get("has_keyring")
     try:
         info = MemberInfo.decode(*announced["info"])
         check_reachable(info.peer_address)
@@ -439,12 +441,14 @@ def _parse_introduction(
             raise TypeError(f"machines {machines!r:.80}")
         if type(claim) is not str:
             raise TypeError(f"claim {claim!r:.80}")
+        if not isinstance(has_keyring, bool | None):
+            raise TypeError(f"has_keyring {has_keyring!r:.80}")
     except (KeyError, TypeError, ValueError, ConfigError) as error:
         raise RemoteProtocolError(
             f"member {node_id} sent a malformed handshake: {error!r:.100}"
         ) from error
     who = NodeId(node_id), cluster_id, info.directory_id
-    return info, Introduction(*who, is_founded, beginning, machines, claim)
+    return info, Introduction(*who, is_founded, beginning, machines, claim, has_keyring)
 
 
 def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:

@@ -94,7 +94,8 @@ class MemberLifecycle:
         self._peers = peers
         self._on_founded = on_founded
         self.identity = identity
-        self.founding = None if identity.is_founded else Founding(identity)
+        has_keyring = bool(local.config.storage.keyring)
+        self.founding = None if identity.is_founded else Founding(identity, has_keyring=has_keyring)
         """The state of the bootstrap protocol, or None once the cluster has formed."""
         self.succeeds = Bootstrap.decode(identity.bootstrap).succeeds
         """The IDs of earlier clusters that lost their majority and were recovered as this one."""

@@ -180,3 +180,16 @@ def test_a_sole_server_founds_a_cluster_with_a_unique_id_at_once() -> None:
     assert first.is_founded
     assert first.has_cluster
     assert first.cluster_id != second.cluster_id
+
+
+@pytest.mark.parametrize(("ours", "who"), [(True, "it"), (False, "this server")])
+def test_founding_waits_until_all_or_no_members_have_a_keyring(ours: bool, who: str) -> None:
+    config = NodeConfig(members=listed(2))
+    plain, said = introductions(config, attrs.evolve(config, node_id=NodeId(2)))
+    founding = Founding(plain.identity, has_keyring=ours)
+    founding.on_received(attrs.evolve(said, has_keyring=not ours))
+    assert founding.next() is None
+    assert founding.waiting()[2].startswith(f"{who} would store the data in plaintext")
+    for has_keyring in ours, None:
+        founding.on_received(attrs.evolve(said, has_keyring=has_keyring))
+        assert founding.next() is not None
