@@ -30,4 +30,4 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
     CMD curl -fsk --noproxy '*' https://127.0.0.1:7420/health/ready \
      || curl -fs --noproxy '*' http://127.0.0.1:7420/health/ready || exit 1
 ENTRYPOINT ["folkmoot"]
-CMD ["server", "--address", "127.0.0.1:7410,127.0.0.1:7400"]
+CMD ["server", "--node-id", "1", "--member", "1=127.0.0.1:7410,127.0.0.1:7400"]

@@ -207,7 +207,6 @@ class Host:
             stopping=self._stopping.is_set() or self._node.server.incoming.is_closing,
             data_needs=self._data_needs(),
             incomplete=self._installation.is_lost,
-            loss_report=self._node.server.loss_report if self._info.background else "",
         )
         with sock, suppress(ConnectionError):
             sock.sendall(info.encode())

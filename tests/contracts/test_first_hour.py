@@ -142,7 +142,7 @@ def test_an_encrypted_backup_is_restored(cli, monkeypatch):
         cluster.map("m").set("k", b"\n\r\n\x1a")
     cli(f"--url {URL} snapshot save backup")
     Path("restored").mkdir()
-    cli("snapshot restore backup --embedded --data-dir restored")
+    cli("snapshot restore backup --no-successor --embedded --data-dir restored")
     with folkmoot.sync.open("./restored") as cluster:
         assert cluster.map("m").get("k") == b"\n\r\n\x1a"
 

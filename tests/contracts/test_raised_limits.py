@@ -129,7 +129,7 @@ def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_pat
     cli(f"snapshot save {backup} --data {old}")
     names = "key_bytes_max", "value_bytes_max", "frame_bytes_max"
     settings = " ".join(f"--set limits.{name}={getattr(RAISED, name)}" for name in names)
-    cli(f"snapshot restore {backup} --data-dir {new} --embedded {settings}")
+    cli(f"snapshot restore {backup} --no-successor --data-dir {new} --embedded {settings}")
     with folkmoot.sync.open(f"{scheme}{new}") as cluster:
         cluster.wait_ready()
         cluster.map("r").set(K, 3 * V)

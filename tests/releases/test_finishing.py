@@ -202,7 +202,13 @@ async def test_the_first_transaction_after_an_upgrade_gets_its_corrections(tmp_p
 
 async def test_the_restore_of_an_old_backup_tells_topic_readers_what_it_discarded(tmp_path):
     extract("0.6.0", tmp_path)
-    line = ["snapshot", "restore", f"{tmp_path}/one/backup.fm", f"--data-dir={tmp_path}/restored"]
+    line = [
+        "snapshot",
+        "restore",
+        "--no-successor",
+        f"{tmp_path}/one/backup.fm",
+        f"--data-dir={tmp_path}/restored",
+    ]
     options = ["--embedded", "--machine=tests.releases.old_data:Tally"]
     assert await anyio.to_thread.run_sync(app.run, [*line, *options]) == 0
     async with folkmoot.open(tmp_path / "restored", machines=[Tally]) as cluster:

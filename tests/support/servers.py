@@ -15,6 +15,7 @@ from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluste
 from folkmoot.core.errors import FolkmootError
 from folkmoot.views.members import ClusterView
 from tests import ROOT
+from tests.support.cli.secure import PROGRAM
 
 
 @contextmanager
@@ -57,6 +58,9 @@ class Servers:
         server = self.local.server(number)
         server.flags = ("--join", join, *flags) if join else flags
         path = filter(None, [str(release), os.environ.get("PYTHONPATH")])
+        is_first = not self.processes and "--join" not in flags
+        if is_first and release == ROOT and not (self.directory / str(number)).exists():
+            subprocess.run([*PROGRAM, *server.arguments, "--create"], check=True)
         with mock.patch.dict(os.environ, PYTHONPATH=os.pathsep.join(path)):
             server.start()
         self.processes[number] = server.process

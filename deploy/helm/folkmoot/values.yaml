@@ -105,6 +105,7 @@ restore:
   # Install from this file on the backup volume. Only one server runs until you unset it.
   file: ""
   after: 0 # the last log index of the cluster that this one replaces
+  noSuccessor: false # instead of `after`, for a copy that replaces no cluster
   bump: 1000000000 # see docs/backup.md
   keyringSecret: "" # the keyring for backup.encryptFor, under the key "cluster.keys"
 

@@ -1,4 +1,4 @@
-"""What `snapshot restore` and `recover` share: the option --after, and their warnings."""
+"""What `snapshot restore` and `recover` share: --after or --no-successor, and their warnings."""
 
 from __future__ import annotations
 
@@ -38,6 +38,25 @@ after_option = click.option(
     help="A data directory of the cluster being replaced, or its last log index. The bump is added "
     "to that index if it is higher than the data's own.",
 )
+no_successor_option = click.option(
+    "--no-successor",
+    is_flag=True,
+    help="Instead of --after: this is a copy, or no restore or recovery has served clients since "
+    "this data was written.",
+)
+
+
+def check_succession(after: Path | int | None, *, no_successor: bool) -> None:
+    """Raise UsageError unless exactly one option says what has happened since the data's time."""
+    if after is not None and no_successor:
+        raise click.UsageError("pass either --after or --no-successor")
+    if after is None and not no_successor:
+        raise click.UsageError(
+            "the new cluster could issue fencing tokens and IDs again. Pass --after with a data "
+            "directory of the last cluster that served clients, its last log index or a recent "
+            "fencing token. For a copy, or if no restore or recovery has served clients since "
+            "this data was written, pass --no-successor"
+        )
 
 
 def index_after(options: Options, after: Path | int | None, *keyrings: str) -> int:
@@ -52,25 +71,18 @@ def index_after(options: Options, after: Path | int | None, *keyrings: str) -> i
 
 
 def warn_of_consequences(
-    options: Options, state: Multiplexer, after: int, bump: int | None, *, url: str, retry: str
+    options: Options, state: Multiplexer, after: int, *, url: str
 ) -> dict[str, Any]:
     """Print the warnings about a new cluster with this state, and return them as JSON fields.
 
-    `url` is the new cluster's, and `retry` tells the operator how to repeat the command.
+    `url` is the new cluster's.
     """
     from folkmoot.offline.consequences import describe_repeats, exceeded_limits, repeatable_work
 
     options.url = url  # FOLKMOOT_URL may name the live cluster of which this is a copy
     work = repeatable_work(state)
     warnings = [*describe_repeats(work, options.command), *exceeded_limits(state)]
-    if not (after or bump):
-        warnings.append(
-            "if another restore or recovery has served clients since this data was written, the "
-            "new cluster can issue the same IDs again, and lower fencing tokens. In that case, do "
-            f"not start it: {retry} with --after and a data directory of that cluster, or its last "
-            "log index"
-        )
-    elif 0 < after < state.index:
+    if 0 < after < state.index:
         warnings.append(
             f"--after has no effect, because its index {after} is below this data's "
             f"{state.index}: check that it names the last cluster that served clients"

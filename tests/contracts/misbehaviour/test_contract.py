@@ -61,7 +61,15 @@ class Real:
             assert not cli.run(["snapshot", "save", backup, "--url", old])
             self.discarded = cluster.topic("clock").publish(0)
         assert not cli.run(
-            ["snapshot", "restore", backup, "--embedded", "--data-dir", f"{root}/new"]
+            [
+                "snapshot",
+                "restore",
+                "--no-successor",
+                backup,
+                "--embedded",
+                "--data-dir",
+                f"{root}/new",
+            ]
         )
         stack.enter_context(folkmoot.sync.open(self.url)).wait_ready(30)
         self.stack, self.is_running = stack, False

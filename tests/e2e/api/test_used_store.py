@@ -167,7 +167,17 @@ def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, t
         assert [row["index"] for row in rows] == [1, *(r["index"] + r["count"] for r in rows[:-1])]
         cli(["snapshot", "save", tmp_path / "undo.fm", "--data", data, "--before", before + 1])
     shutil.rmtree(data)
-    cli(["snapshot", "restore", tmp_path / "undo.fm", "--embedded", "--data-dir", data])
+    cli(
+        [
+            "snapshot",
+            "restore",
+            "--no-successor",
+            tmp_path / "undo.fm",
+            "--embedded",
+            "--data-dir",
+            data,
+        ]
+    )
     with folkmoot.sync.open(data) as cluster:
         assert cluster.map("stock").get("pears") == 5
 

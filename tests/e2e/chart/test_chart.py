@@ -26,7 +26,7 @@ PROFILES = {
     ],
     "custom": [
         PRODUCTION,
-        "--set=restore.file=a.fm,restore.keyringSecret=vault,keyringSecret=disk,machines={a:B}",
+        "--set=restore.file=a.fm,restore.after=1,restore.keyringSecret=vault,keyringSecret=disk,machines={a:B}",
         f"--set=image.digest=sha256:{'0' * 64},image.pullPolicy=Always,imagePullSecrets[0].name=a",
         "--set=tls.certManager.issuerRef.name=corp,tls.certManager.issuerRef.kind=ClusterIssuer",
         "--set=persistence.storageClass=ssd,backup.storageClass=hdd,priorityClassName=high",
@@ -195,6 +195,8 @@ def test_the_gateway_has_defaults_with_the_reused_values_of_an_earlier_chart(tmp
         ("persistence.size=10GB", "size"),
         ("backup.keep=0", "keep"),
         ("restore.file=a b", "file"),
+        ("restore.file=a", "needs either restore.after"),
+        ("restore.file=a,restore.after=1,restore.noSuccessor=true", "needs either restore.after"),
         ("alerts.disabled={NoLeader}", "FolkmootNoLeader"),
         ("alerts.enabled=true", "needs serviceMonitor"),
         ("tls.enabled=false,tls.certManager.enabled=true", "needs tls.enabled"),

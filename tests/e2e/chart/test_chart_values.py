@@ -110,7 +110,7 @@ def test_affinity_adds_to_the_rules_of_the_chart():
     pool = {"matchExpressions": [{"key": "pool", "operator": "Exists"}]}
     nodes = {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [pool]}}}
     affinity = nodes | {"podAffinity": {REQUIRED: [term]}, "podAntiAffinity": {REQUIRED: [term]}}
-    options = PRODUCTION, "--set=restore.file=a"
+    options = PRODUCTION, "--set=restore.file=a,restore.after=1"
     after = pods(render(*options, f"--set-json=affinity={json.dumps(affinity)}"))
     for name, pod in pods(render(*options)).items():
         own = pod["spec"].get("affinity", {})

@@ -54,7 +54,7 @@ def outcome(
         "access on; access off",
         "access quota a --sessions 5; token issue a --full-access; token revoke a",
         "keyring init keys; keyring rotate keys; certs init; certs issue client a",
-        "snapshot save backup; snapshot restore backup --embedded --data-dir data",
+        "snapshot save backup; snapshot restore backup --no-successor --embedded --data-dir data",
     ],
 )
 def test_a_change_is_applied_though_its_output_fails(outcome: Outcome, lines: str) -> None:

@@ -154,8 +154,8 @@ def test_output_of_a_machine_stays_out_of_the_results(noisy):
         "log check data",
         "log replay data",
         "snapshot save backup --data data",
-        "snapshot restore backup --embedded --data-dir restored",
-        "recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2",
+        "snapshot restore backup --no-successor --embedded --data-dir restored",
+        "recover data --force-new-cluster --no-successor --yes --address 127.0.0.1:1,127.0.0.1:2",
     ):
         done = noisy(f"--json {line}")
         assert done.returncode == 0, done.stderr

@@ -160,12 +160,12 @@ def test_one_member_that_is_left_begins_a_new_cluster(operator: Operator) -> Non
         del servers.processes[number]
     command = "recover", str(servers.directory / "3"), "--address", operator.address(3)
     assert operator.run(*command, "--yes").code == ExitCode.USAGE, "it must be said in full"
-    asked = operator.run(*command, "--force-new-cluster")
+    asked = operator.run(*command, "--force-new-cluster", "--no-successor")
     assert (asked.code, "only the other members stored are lost" in asked.err) == (
         ExitCode.USAGE,
         True,
     )
-    done = operator.does(*command, "--force-new-cluster", "--yes")
+    done = operator.does(*command, "--force-new-cluster", "--no-successor", "--yes")
     assert Path(done.rows[0][1]).is_dir(), "what was there is kept"
     servers.start(3)
     assert operator.does("get", "users", "ann").out == "1\n"
@@ -191,7 +191,7 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     servers.kill(3)
     del servers.processes[3]
     directory = servers.directory / "3"
-    command = "recover", str(directory), "--force-new-cluster", "--yes"
+    command = "recover", str(directory), "--force-new-cluster", "--no-successor", "--yes"
     refused = operator.run(*command, "--address", operator.address(3))
     assert (refused.code, "the cluster is still running" in refused.err) == (ExitCode.USAGE, True)
     servers.kill(1)
@@ -213,7 +213,7 @@ def test_members_without_a_leader_count_if_they_are_a_majority_with_this_one(
     for number in (1, 2, 3, 4):
         servers.kill(number)
     directory = servers.directory / "4"
-    command = "recover", str(directory), "--force-new-cluster", "--yes"
+    command = "recover", str(directory), "--force-new-cluster", "--no-successor", "--yes"
     command_to = *command, "--address", operator.address(4), "--to"
     for number in 1, 2:  # with this one, two of four; then three
         servers.start(number)

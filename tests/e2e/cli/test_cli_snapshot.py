@@ -78,7 +78,7 @@ def restore(backup: Path, cluster: LocalCluster, *node_ids: int) -> list[dict[st
     for server in cluster.servers:
         if not node_ids or server.node_id in node_ids:
             done = run(
-                *("snapshot", "restore", str(backup), "--json"),
+                *("snapshot", "restore", "--no-successor", str(backup), "--json"),
                 *("--config", str(server.config_path)),
             )
             assert done.returncode == 0, done.stderr

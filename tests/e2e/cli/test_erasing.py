@@ -70,7 +70,7 @@ def test_deleted_data_is_erased(server, source):
     assert has_secret("usual.fm")
     saved = cli(f"snapshot save clean.fm --json {source}", url=url)
     assert json.loads(saved.out)["erased"]
-    cli("snapshot restore clean.fm --embedded --data-dir new")
+    cli("snapshot restore clean.fm --no-successor --embedded --data-dir new")
     assert not has_secret("clean.fm", *Path("new").rglob("*"))
     with folkmoot.sync.open("./new") as restored:
         assert dict(restored.map("customers").items()) == {

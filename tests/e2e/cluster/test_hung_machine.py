@@ -65,7 +65,7 @@ def rescued(cluster, directory):
     with pytest.raises(folkmoot.ResourceBroken, match="MachineTimeout") as caught:
         get(cluster)
     save = re.search(r"snapshot save .* --before \d+", str(caught.value))[0]
-    restore = "snapshot restore rescue.fm --embedded --data-dir rescued"
+    restore = "snapshot restore rescue.fm --no-successor --embedded --data-dir rescued"
     for line in save.replace("DIR", str(directory)), restore:
         done = run(*line.split(), "--machine", MACHINE)
         assert done.returncode == 0, done.stderr

@@ -46,7 +46,10 @@ async def test_the_backup_is_of_the_cluster_that_was_named(
     url = f"folkmoot://{two[1]}"
     async with folkmoot.open(url) as cluster:
         await cluster.value("whose").set("the second's")
-    for line in ("snapshot save backup", "snapshot restore backup --embedded --data-dir back"):
+    for line in (
+        "snapshot save backup",
+        "snapshot restore backup --no-successor --embedded --data-dir back",
+    ):
         assert await anyio.to_thread.run_sync(app.run, ["--url", url, *line.split()]) == 0
     async with folkmoot.open("./back") as cluster:
         assert await cluster.value("whose").get() == "the second's"

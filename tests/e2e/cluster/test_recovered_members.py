@@ -43,7 +43,12 @@ async def all_running(nodes):
 
 async def recover(nodes, host):
     own = nodes.members[host - 1]
-    options = "--force-new-cluster", "--yes", f"--address={own.peer_address},{own.client_address}"
+    options = (
+        "--force-new-cluster",
+        "--no-successor",
+        "--yes",
+        f"--address={own.peer_address},{own.client_address}",
+    )
     await anyio.to_thread.run_sync(cli, ["recover", nodes.directory / str(host), *options])
 
 

@@ -204,7 +204,10 @@ def test_a_disk_that_has_become_read_only_serves_nobody_and_can_be_saved(
     with pytest.raises(StorageError, match="Read-only file system"):
         anyio.run(add, data)
     assert app.run(["snapshot", "save", backup, "--data", data]) == 0
-    assert app.run(["snapshot", "restore", backup, "--embedded", "--data-dir", back]) == 0
+    assert (
+        app.run(["snapshot", "restore", "--no-successor", backup, "--embedded", "--data-dir", back])
+        == 0
+    )
     assert anyio.run(add, back) == 2
 
 

@@ -287,12 +287,12 @@ def test_a_sole_server_reports_it_and_its_data_is_saved(
         else:
             assert cluster.counter("n").add() == 1
         if has_backup:
-            cli("snapshot restore saved.fm --embedded --data-dir new")
+            cli("snapshot restore saved.fm --no-successor --embedded --data-dir new")
         else:
             assert path.name in saving.err
             assert "folkmoot export --all -o FILE" in saving.err
             cli("export --all -o saved.jsonl", url=url)
-            cli("snapshot restore earlier.fm --embedded --data-dir new")
+            cli("snapshot restore earlier.fm --no-successor --embedded --data-dir new")
             cli("import saved.jsonl --replace", url="shared://./new")
     with folkmoot.sync.open("./new") as cluster:
         assert dict(cluster.map("plans").items()) == dict(cluster.map("recent").items()) == PLANS

@@ -78,7 +78,7 @@ def test_long_running_commands_work_over_tls(cluster: LocalCluster) -> None:
 
 def test_no_command_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Path) -> None:
     server, without = (
-        f"server --data-dir {tmp_path} --address 192.0.2.1:1,192.0.2.1:2",
+        f"server --data-dir {tmp_path} --member 1=192.0.2.1:1,192.0.2.1:2",
         {TLS_VARIABLE: ""},
     )
     for line, code, said in [
@@ -109,8 +109,11 @@ def test_restore_and_recover(tmp_path: Path) -> None:
         run(old.url, "set m k kept")
         run(old.url, f"snapshot save {tmp_path}/backup")
         old.kill()
-        run(url, f"snapshot restore {tmp_path}/backup --data-dir {tmp_path}/data {address}")
-        recover = f"recover {old.directory}/node-1 --force-new-cluster --yes {address}"
+        restore = f"snapshot restore {tmp_path}/backup --no-successor --data-dir {tmp_path}/data"
+        run(url, f"{restore} {address}")
+        recover = (
+            f"recover {old.directory}/node-1 --force-new-cluster --no-successor --yes {address}"
+        )
         assert "a certificate is required" in run(
             url, recover, ExitCode.USAGE, FOLKMOOT_TLS_DIRECTORY=""
         )

@@ -57,6 +57,17 @@ def test_encryption_can_be_enabled_and_its_key_rotated_without_losing_data(
         with monkeypatch.context() as saver:
             saver.delenv(VARIABLE)  # saving needs no key
             assert run("snapshot", "save", backup) == 0
-    assert run("snapshot", "restore", backup, "--embedded", "--data-dir", tmp_path / "new") == 0
+    assert (
+        run(
+            "snapshot",
+            "restore",
+            "--no-successor",
+            backup,
+            "--embedded",
+            "--data-dir",
+            tmp_path / "new",
+        )
+        == 0
+    )
     assert anyio.run(value, tmp_path / "new") == "planted-value"
     assert not is_readable()

@@ -63,7 +63,7 @@ def test_a_restore_by_url_names_the_options_that_work(shared, tmp_path, capfd):
         cluster.counter("n").add(7)
         assert run(["--url", shared.url, "snapshot", "save", backup]) == 0
     shared.path.rename(tmp_path / "old")
-    restore = ["--url", shared.url, "snapshot", "restore", backup]
+    restore = ["--url", shared.url, "snapshot", "restore", "--no-successor", backup]
     assert run(restore) != 0
     advice = re.search(r"pass (--embedded .*')", capfd.readouterr().err)[1]
     assert run([*restore, *shlex.split(advice)]) == 0

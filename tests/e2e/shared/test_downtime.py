@@ -91,7 +91,7 @@ def test_a_restored_directory_counts_only_its_own_downtime(directory, monkeypatc
     directory.start_durations()
     cli("snapshot save backup.fm --data data")
     directory.path.rename("old")
-    cli("snapshot restore backup.fm --embedded --data-dir data")
+    cli("snapshot restore backup.fm --no-successor --embedded --data-dir data")
     assert directory.running(after=2 * HOUR) >= ALL - {"leased"}
     assert directory.running(after=HOUR) == set()
 

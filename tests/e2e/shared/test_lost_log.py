@@ -76,7 +76,15 @@ def test_the_server_stays_for_a_stalled_holder_and_its_data_can_be_saved(shared,
         assert '"late"' in shared.cli("export", "--all")[1]
     else:
         assert code == 0, output
-        restore = "snapshot", "restore", "saved.fm", "--embedded", "--data-dir", "new"
+        restore = (
+            "snapshot",
+            "restore",
+            "--no-successor",
+            "saved.fm",
+            "--embedded",
+            "--data-dir",
+            "new",
+        )
         assert shared.cli(*restore)[0] == 0
         with folkmoot.sync.open(shared.path.with_name("new")) as cluster:
             assert cluster.map("orders").get("late") == 2

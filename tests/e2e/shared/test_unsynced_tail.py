@@ -134,7 +134,17 @@ def test_after_a_power_cut_a_store_its_copy_and_its_backup_all_issue_higher_toke
     for command in (
         ("log", "check", shared.path),
         ("snapshot", "save", backup, "--data", shared.path),
-        ("snapshot", "restore", backup, "--data-dir", restored, "--embedded", "--bump", 1),
+        (
+            "snapshot",
+            "restore",
+            "--no-successor",
+            backup,
+            "--data-dir",
+            restored,
+            "--embedded",
+            "--bump",
+            1,
+        ),
     ):
         code, output = shared.cli(*command)
         assert code == 0, output

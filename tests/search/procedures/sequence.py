@@ -202,7 +202,7 @@ class Sequence:
         hosts, checkpoint = self.hosts, self._replicated_checkpoint()
         hosts.stop(host)
         self.verify()
-        options = self._recover_on(host, checkpoint)
+        options = self._recover_on(host, checkpoint, "--no-successor")
         hosts.launch(others[0], hosts.service(others[0]))
         assert hosts.processes[others[0]].wait(60) == 73, hosts.log(others[0])
         self.join(others, options)
@@ -210,7 +210,7 @@ class Sequence:
     def recover_twice(self, host, first, other):
         """After the first recovery has served clients, the operator chooses another survivor."""
         checkpoint = self._replicated_checkpoint()
-        self._recover_on(first, checkpoint)
+        self._recover_on(first, checkpoint, "--no-successor")
         self.stop_application()
         options = self._recover_on(host, checkpoint, "--after", self.hosts.data[first])
         self.join([first, other], options)

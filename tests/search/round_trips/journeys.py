@@ -180,13 +180,20 @@ class Store:
         old, new = self._server, self._new_server()
         old.stop()
         places = "--data-dir", new.directory, "--after", old.directory
-        command("snapshot", "restore", file, *places, new.flag)
+        command("snapshot", "restore", "--no-successor", file, *places, new.flag)
         self._start_new_cluster(new, before)
 
     def recover(self, before):
         server = self._server
         server.stop()
-        command("recover", server.directory, "--force-new-cluster", "--yes", server.flag)
+        command(
+            "recover",
+            server.directory,
+            "--force-new-cluster",
+            "--no-successor",
+            "--yes",
+            server.flag,
+        )
         self._start_new_cluster(server, before)
 
     def _start_new_cluster(self, server, before):
@@ -234,7 +241,15 @@ class Store:
         if self._mark:
             (past, flags), other = self._mark, self._new_server()
             file = self._backup(*flags)
-            command("snapshot", "restore", file, "--data-dir", other.directory, other.flag)
+            command(
+                "snapshot",
+                "restore",
+                "--no-successor",
+                file,
+                "--data-dir",
+                other.directory,
+                other.flag,
+            )
             other.start()
             compare(self.state(other.url), without_leases(past))
             other.stop()

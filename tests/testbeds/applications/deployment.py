@@ -133,7 +133,9 @@ class Store:
 
     def restore(self):
         shutil.rmtree(self._data)
-        self._run("snapshot", "restore", "backup", "--embedded", "--data-dir", "data")
+        self._run(
+            "snapshot", "restore", "--no-successor", "backup", "--embedded", "--data-dir", "data"
+        )
         (self._directory / "backup").unlink()
 
     def _run(self, *arguments):

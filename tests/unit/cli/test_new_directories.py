@@ -72,12 +72,12 @@ def test_a_store_with_such_a_name_opens():
     [
         "certs init --cluster c --dir=$NEW",
         "keyring init $NEW/keys",
-        "snapshot restore backup --embedded --data-dir=$NEW",
-        f"recover old --force-new-cluster --yes --to=$NEW {ADDRESS}",
+        "snapshot restore backup --no-successor --embedded --data-dir=$NEW",
+        f"recover old --force-new-cluster --no-successor --yes --to=$NEW {ADDRESS}",
         "up --port 0 --data=$NEW",
         "--url shared://$NEW set map key value",
-        f"server --check {ADDRESS} --data-dir=$NEW",
-        f"server --check {ADDRESS} --data-dir=new --set audit.directory=$NEW",
+        f"server --check --create {ADDRESS} --data-dir=$NEW",
+        f"server --check --create {ADDRESS} --data-dir=new --set audit.directory=$NEW",
     ],
 )
 def test_a_command_creates_nothing(line):
@@ -93,7 +93,7 @@ def test_working_files_may_take_stray_text_from_an_existing_name():
     plant("old")
     Path("$new #1").mkdir()
     cli("snapshot save 'backup #1' --data old")
-    cli("snapshot restore 'backup #1' --embedded --data-dir '$new #1'")
+    cli("snapshot restore 'backup #1' --no-successor --embedded --data-dir '$new #1'")
     assert plant("$new #1") == "planted-value"
 
 
@@ -156,7 +156,7 @@ def test_git_ignores_each_new_store_but_no_file_of_the_user():
         with folkmoot.sync.open(url) as cluster:
             cluster.counter("runs").add()
     cli("snapshot save backup --data embedded")
-    cli("snapshot restore backup --embedded --data-dir restored")
+    cli("snapshot restore backup --no-successor --embedded --data-dir restored")
     processes.write_layout(Path("local"), processes.plan(1, 7400))
     subprocess.run(["git", "init", "-q"], check=True)
     listed = subprocess.check_output(["git", "ls-files", "-o", "--exclude-standard"], text=True)
@@ -171,7 +171,10 @@ def test_a_restore_accepts_an_emptied_store_but_keeps_the_users_ignore_file():
         Path(name).mkdir()
     shutil.copy("old/.gitignore", "emptied")
     Path("own/.gitignore").write_text("*\n")
-    cli("snapshot restore backup --embedded --data-dir emptied")
+    cli("snapshot restore backup --no-successor --embedded --data-dir emptied")
     assert plant("emptied") == "planted-value"
-    assert "is not empty" in cli("snapshot restore backup --embedded --data-dir own", 2).err
+    assert (
+        "is not empty"
+        in cli("snapshot restore backup --no-successor --embedded --data-dir own", 2).err
+    )
     assert Path("own/.gitignore").read_text() == "*\n"

@@ -81,7 +81,7 @@ async def test_a_server_needs_the_setting(mount, kind, caplog):
 
 def test_the_check_of_a_server_agrees_with_its_start(mount):
     mount("nfs4")
-    check = f"server --check --data-dir volume {ADDRESS.format(*processes.free_ports(2))}"
+    check = f"server --check --create --data-dir volume {ADDRESS.format(*processes.free_ports(2))}"
     assert "named volume" in cli(check, None).err
     assert "is valid" in cli(f"{check} --set storage.exclusive_volume=true").out
 
@@ -89,7 +89,7 @@ def test_the_check_of_a_server_agrees_with_its_start(mount):
 def test_the_data_can_be_saved_and_moved_but_not_changed_in_place(mount):
     plant("volume/data")
     mount("fakeowner")
-    recover = f"recover volume/data --force-new-cluster --yes {ADDRESS}"
+    recover = f"recover volume/data --force-new-cluster --no-successor --yes {ADDRESS}"
     assert "named volume" in cli(recover.format(*processes.free_ports(2)), None).err
     cli("snapshot save volume/backup --data volume/data")
     cli("snapshot restore volume/backup --embedded --data-dir local --after volume/data")

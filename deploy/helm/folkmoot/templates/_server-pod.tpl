@@ -49,6 +49,8 @@ initContainers:
           {{- end }}
           {{- if $restore.after }}
           --after {{ int64 $restore.after }} \
+          {{- else }}
+          --no-successor \
           {{- end }}
           --bump {{ int64 $restore.bump }} --node-id 1 --member "1=$(at 0)" "$@"
     {{- include "folkmoot.server" . | nindent 4 }}

@@ -68,3 +68,8 @@
 {{- fail (printf "config.audit.directory (%v) is not on a writable volume: use /var/lib/folkmoot/audit, or mount one with extraVolumes and extraVolumeMounts" .) }}
 {{- end }}
 {{- end }}
+{{- with .Values.restore }}
+{{- if and .file (eq (empty .after) (empty .noSuccessor)) }}
+{{- fail "restore.file needs either restore.after, the last log index of the cluster that it replaces, or restore.noSuccessor=true for a copy. Otherwise fencing tokens and IDs could repeat" }}
+{{- end }}
+{{- end }}

@@ -62,5 +62,7 @@ def test_recover_prints_a_start_command_with_tls_and_keyring(tmp_path, monkeypat
         cli(line)
     monkeypatch.setenv("FOLKMOOT_TLS_DIRECTORY", "certs/node-1")
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
-    done = cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2")
+    done = cli(
+        "recover data --force-new-cluster --no-successor --yes --address 127.0.0.1:1,127.0.0.1:2"
+    )
     assert "--tls SERVER_CERT_DIR --set storage.keyring=keys" in done.err

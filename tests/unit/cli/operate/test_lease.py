@@ -228,9 +228,13 @@ def test_offline_tools_tell_leases_from_sessions(tmp_path, monkeypatch):
     saved = json.loads(cli("snapshot save backup --data data --json").out)
     assert (saved["sessions"], saved["leases"]) == (0, 1)
     assert "leases\t1" in cli("snapshot inspect backup").out
-    restored = json.loads(cli("snapshot restore backup --data-dir new --embedded --json").out)
+    restored = json.loads(
+        cli("snapshot restore backup --no-successor --data-dir new --embedded --json").out
+    )
     assert (restored["sessions_ended"], restored["leases_ended"]) == (0, 1)
-    advice = cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2").err
+    advice = cli(
+        "recover data --force-new-cluster --no-successor --yes --address 127.0.0.1:1,127.0.0.1:2"
+    ).err
     assert "holders of leases may rely on their locks for up to 7," in advice
 
 

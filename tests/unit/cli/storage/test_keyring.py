@@ -65,9 +65,9 @@ def test_offline_commands_work_and_leave_nothing_readable() -> None:
         assert "planted-key" in cli(f"log {line}").out
     cli("snapshot save backup --data data")
     cli("snapshot inspect backup")
-    cli("snapshot restore backup --embedded --data-dir restored")
+    cli("snapshot restore backup --no-successor --embedded --data-dir restored")
     assert plant("restored") == "planted-value"
-    cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2")
+    cli("recover data --force-new-cluster --no-successor --yes --address 127.0.0.1:1,127.0.0.1:2")
     cli(["log", "quarantine", "data", 5, 99, "on_deadline('planted')"])
     assert "planted-value" in cli("log replay data get planted-name planted-key").out
     assert readable() == []
@@ -95,7 +95,9 @@ def test_a_backup_for_a_public_key(monkeypatch: pytest.MonkeyPatch) -> None:
     cli("snapshot inspect backup", ExitCode.STORAGE)
     assert readable() == []
     monkeypatch.delenv(VARIABLE)
-    done = cli("snapshot restore backup --decrypt-with other --embedded --data-dir plain")
+    done = cli(
+        "snapshot restore backup --no-successor --decrypt-with other --embedded --data-dir plain"
+    )
     assert "will not be encrypted" in done.err
     assert readable()
     assert plant("plain") == "planted-value"

@@ -41,7 +41,7 @@ def issue():
 @pytest.mark.heavy
 @both_commands
 def test_a_second_restore_issues_higher_tokens_and_ids(line):
-    cli(RESTORE)
+    cli(f"{RESTORE} --no-successor")
     old_token, old_ids = issue()
     Path("new").rename("replaced")
     cli(f"{line} --after replaced")
@@ -61,14 +61,16 @@ def test_the_whole_bump_is_added_to_the_greater_index(line, after, saved_index):
 
 @pytest.mark.heavy
 @both_commands
-@pytest.mark.parametrize("option", ["", "--bump 5", "--after data"])
-def test_the_risk_is_stated_without_after_or_bump(line, option):
-    assert ("same IDs again" in cli(f"{line} {option}").err) == (not option)
+@pytest.mark.parametrize("option", ["", "--bump 5", "--after data --no-successor"])
+def test_either_after_or_no_successor_is_required(line, option):
+    assert "--no-successor" in cli(f"{line} {option}", 2).err
+    assert not Path("new").exists()
+    cli(f"{line} --no-successor")
 
 
 @pytest.mark.heavy
 def test_the_other_members_get_the_same_index_from_the_printed_options():
-    cli(RESTORE)
+    cli(f"{RESTORE} --no-successor")
     line = "snapshot restore backup --member 1=a:1,a:2 --member 2=b:1,b:2"
     done = cli(f"{line} --data-dir one --after new --bump 70")
     cli(f"{line} --data-dir two --node-id 2 {' '.join(printed(done.err, 'members with: '))}")
@@ -79,7 +81,7 @@ def test_the_other_members_get_the_same_index_from_the_printed_options():
 @pytest.mark.heavy
 @pytest.mark.parametrize("pattern", ["MANIFEST", "log/*", "prefix/*"])
 def test_after_accepts_a_damaged_directory(pattern):
-    cli(RESTORE)
+    cli(f"{RESTORE} --no-successor")
     for file in Path("new").rename("damaged").glob(pattern):
         file.write_bytes(b"overwritten")
     assert "is damaged" in cli(f"{RESTORE} --after damaged").err
@@ -88,7 +90,7 @@ def test_after_accepts_a_damaged_directory(pattern):
 
 @pytest.mark.heavy
 def test_after_finds_a_directory_that_was_moved_into_an_earlier_one():
-    cli(RESTORE)
+    cli(f"{RESTORE} --no-successor")
     shutil.move("new", "data")
     cli(f"{RESTORE} --after data")
     assert inspect("new")["compaction_index"] > 2_000_000_000
@@ -128,7 +130,7 @@ def test_work_that_can_repeat_is_named(line):
         with cluster.topic("news").cursor("reader", since=0):
             cluster.topic("news").publish(1)
     save()
-    work = json.loads(cli(f"{line} --json").out)["can_repeat"]
+    work = json.loads(cli(f"{line} --no-successor --json").out)["can_repeat"]
     assert work == {
         "schedule": ["billing"],
         "scheduler_runs": ["celery-beat/shop/runs"],
@@ -162,7 +164,7 @@ def test_a_limit_that_the_data_exceeds_is_named(limit, needed, refused):
         cluster.queue("queue").put(value)
         cluster.topic("topic").publish(value)
     save()
-    warning = cli(f"{RESTORE} --set limits.{limit}={needed - 1}").err
+    warning = cli(f"{RESTORE} --no-successor --set limits.{limit}={needed - 1}").err
     assert f"limits.{limit} is {needed - 1}, but the data needs {needed}" in warning
     assert refused in warning
     assert "limits." not in cli(f"{RESTORE}-2 --set limits.{limit}={needed}").err
@@ -177,7 +179,7 @@ def test_the_printed_start_command_keeps_the_configuration_file(change, tmp_path
     own = spare if change == "address" else members[1]
     options = ["--address", f"{own.peer_address},{own.client_address}", "--config", config]
     options += ["--to", "new"] if change == "directory" else []
-    done = cli(["recover", data, "--force-new-cluster", "--yes", *options])
+    done = cli(["recover", data, "--force-new-cluster", "--no-successor", "--yes", *options])
     start = printed(done.err, "start it: folkmoot ")
     assert start[:3] == ["server", "--config", str(config)]
     assert bool(start[3:]) == ("does not describe" in done.err) == (change != "nothing")
@@ -188,5 +190,5 @@ def test_recover_removes_the_working_files_of_a_killed_attempt(tmp_path):
     shutil.copytree("data", "new.backup.partial.0123abcd.work.partial")
     for name in "new.backup.partial.0123abcd.partial", "new.backup.partial.mine.partial":
         Path(name).touch()
-    cli(RECOVER)
+    cli(f"{RECOVER} --no-successor")
     assert [one.name for one in tmp_path.glob("new.*")] == ["new.backup.partial.mine.partial"]

@@ -17,14 +17,14 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 
-RECOVER = "recover data --force-new-cluster --yes --address a:1,a:2"
+RECOVER = "recover data --force-new-cluster --no-successor --yes --address a:1,a:2"
 
 
 def test_a_backup_with_a_like_name_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     plant("data")
     cli("snapshot save new.backup --data data")
-    cli("recover data --to new --force-new-cluster --yes --address a:1,a:2")
+    cli("recover data --to new --force-new-cluster --no-successor --yes --address a:1,a:2")
     assert sorted(one.name for one in tmp_path.iterdir()) == ["data", "new", "new.backup"]
 
 
@@ -35,7 +35,7 @@ def test_a_directory_with_a_like_name_stays(
     monkeypatch.chdir(tmp_path)
     plant("data")
     plant("data.recovered")
-    cli("recover data --force-new-cluster --yes --address a:1,a:2")
+    cli("recover data --force-new-cluster --no-successor --yes --address a:1,a:2")
     assert plant("data.recovered") == "planted-value"
 
 
@@ -143,7 +143,7 @@ def test_tokens_rise_when_an_older_backup_is_restored_after_a_recovery() -> None
     cli("snapshot save after --data data")
     tokens = []
     for name, bump in ("after", "--bump 1"), ("backup", ""):
-        cli(f"snapshot restore {name} --embedded --data-dir of-{name} {bump}")
+        cli(f"snapshot restore {name} --no-successor --embedded --data-dir of-{name} {bump}")
         with folkmoot.sync.open(f"./of-{name}") as cluster:
             tokens.append(cluster.lock("l").acquire().token)
     assert tokens[1] > tokens[0] + 1_000_000

@@ -53,7 +53,7 @@ def save(path: Path, directory: Path, *more: str) -> int:
 
 def restore(saved: Path, directory: Path, *more: str) -> int:
     where = ["--data-dir", str(directory), "--member", MEMBER, "--cluster", "new"]
-    return app.run(["snapshot", "restore", str(saved), *where, *more])
+    return app.run(["snapshot", "restore", "--no-successor", str(saved), *where, *more])
 
 
 def test_a_stopped_members_snapshot_and_log_are_saved_and_nothing_there_changes(
@@ -78,7 +78,10 @@ def test_restore_takes_every_option_of_the_server(saved: Path) -> None:
     server = app.program.get_command(None, "server")
     command = app.program.get_command(None, "snapshot").commands["restore"]
     options = {one.name for one in server.params if not one.hidden}
-    assert options - {one.name for one in command.params} == {"only_check"}  # not a setting
+    assert options - {one.name for one in command.params} == {
+        "only_check",
+        "create",
+    }  # not a setting
     more = ["--insecure", "--log-level", "debug"]
     assert restore(saved, saved.parent / "new", *MACHINES, *more) == 0
     assert restore(saved, saved.parent / "secure", *MACHINES, "--tls", "certs") == 0
@@ -87,7 +90,15 @@ def test_restore_takes_every_option_of_the_server(saved: Path) -> None:
 def test_restore_without_members_suggests_embedded(
     saved: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    line = ["snapshot", "restore", str(saved), "--data-dir", str(saved.parent / "new"), *MACHINES]
+    line = [
+        "snapshot",
+        "restore",
+        "--no-successor",
+        str(saved),
+        "--data-dir",
+        str(saved.parent / "new"),
+        *MACHINES,
+    ]
     assert app.run(line) != 0
     assert "pass --embedded" in capsys.readouterr().err
     assert app.run([*line, "--embedded"]) == 0
@@ -253,7 +264,10 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
         (["inspect", "{0}/node-1"], "is not a file"),
         (["restore", "{0}/backup"], "no members"),
         (["restore", "{0}/backup", "--member", MEMBER], "no data_dir"),
-        (["restore", "{0}/none", "--member", MEMBER, "--data-dir", "{0}/new"], "is not a file"),
+        (
+            ["restore", "{0}/none", "--after=1", "--member", MEMBER, "--data-dir", "{0}/new"],
+            "is not a file",
+        ),
     ],
 )
 def test_invalid_snapshot_arguments_are_reported_and_write_nothing(
@@ -409,8 +423,8 @@ def test_the_directory_of_a_program_is_restored_for_it(tmp_path: Path) -> None:
     assert anyio.run(count, before) == 1
     assert save(path, before) == 0
     where = ["--embedded", "--data-dir", str(after)]
-    cli(["snapshot", "restore", path, *where])
-    cli(["snapshot", "restore", path, *where, "--member", MEMBER], ExitCode.USAGE)
+    cli(["snapshot", "restore", "--no-successor", path, *where])
+    cli(["snapshot", "restore", "--no-successor", path, *where, "--member", MEMBER], ExitCode.USAGE)
     assert anyio.run(count, after) == 2
 
 
@@ -444,7 +458,14 @@ def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Pa
     link, owner = directory.with_name("link"), os.geteuid() or 4242
     link.symlink_to(directory)
     os.chown(directory, owner, -1)
-    how = ["--force-new-cluster", "--yes", "--address", MEMBER.removeprefix("1="), *MACHINES]
+    how = [
+        "--force-new-cluster",
+        "--no-successor",
+        "--yes",
+        "--address",
+        MEMBER.removeprefix("1="),
+        *MACHINES,
+    ]
     cli(["recover", link, *how])
     assert link.is_symlink()
     assert directory.with_name("node-1.before-1").is_dir()

@@ -94,7 +94,7 @@ def test_a_position_that_a_restore_discarded_yields_a_gap(tmp_path):
             kept = await cluster.topic("saved").publish("kept")
             await anyio.to_thread.run_sync(snapshot, "save", backup, "--url", f"shared://{old}")
             lost = await cluster.topic("saved").publish("lost")
-        snapshot("restore", backup, "--embedded", "--data-dir", new)
+        snapshot("restore", "--no-successor", backup, "--embedded", "--data-dir", new)
         async with folkmoot.open(new) as cluster:
             async with cluster.topic("saved").cursor("c", since=lost) as messages:
                 await messages.acknowledge((await anext(messages)).revision)

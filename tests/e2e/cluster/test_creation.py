@@ -1,0 +1,44 @@
+"""A server with --address alone begins a cluster only when it is told to."""
+
+import subprocess
+
+import pytest
+
+import folkmoot.sync
+from folkmoot.cli.local.processes import free_ports
+from tests.support.cli.secure import PROGRAM
+
+
+@pytest.fixture
+def command(tmp_path):
+    address = "127.0.0.1:{},127.0.0.1:{}".format(*free_ports(2))
+    return [*PROGRAM, "server", "--data-dir", str(tmp_path / "data"), "--address", address]
+
+
+def run(*words):
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60)
+    return done.returncode, " ".join(done.stderr.split())
+
+
+@pytest.mark.parametrize("options", [[], ["--check"]])
+def test_an_empty_directory_is_refused(command, options, tmp_path):
+    code, error = run(*command, *options)
+    assert (code, "once with --create" in error) == (73, True)
+    assert not (tmp_path / "data").exists()
+
+
+def test_create_works_once_and_exits(command):
+    assert run(*command, "--create")[0] == 0
+    code, error = run(*command, "--create")
+    assert (code, "already holds a cluster" in error) == (73, True)
+    with subprocess.Popen(command) as server:
+        try:
+            with folkmoot.sync.open(f"folkmoot://{command[-1].partition(',')[2]}") as cluster:
+                assert cluster.counter("visits").add(timeout=60) == 1
+        finally:
+            server.terminate()
+
+
+def test_create_excludes_join(command):
+    code, error = run(*command, "--create", "--join", command[-1].partition(",")[0])
+    assert (code, "--create needs --address" in error) == (2, True)
