@@ -29,7 +29,6 @@ class TokenBucket(folkmoot.Machine):
     """
 
     type_name = "example.token_bucket"
-    folkmoot_strict_replay = True
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         match config:

@@ -12,7 +12,6 @@ class Presence(folkmoot.Machine):
     """Maps names to addresses that expire unless they are renewed."""
 
     type_name = "example.presence"
-    folkmoot_strict_replay = True
     retention = folkmoot.Retention.ENTRIES
 
     def __init__(self, config):

@@ -423,14 +423,14 @@ async def test_a_hang_costs_as_much_as_a_typing_error(deployed, monkeypatch, kin
 
 
 DOUBLE = {"self.total += count": "self.total += 2 * count"}
-STRICT = {"type_version =": "folkmoot_strict_replay = True; type_version ="}
+LENIENT = {"type_version =": "folkmoot_strict_replay = False; type_version ="}
 # Edits of the source, and the error that refuses each. The log has add(1), and a rejected add(100).
 CHANGES = {
     "lower limit": ({"count > 10": "count > 0"}, "'add' of .* had succeeded"),
     "higher limit": ({"count > 10": "count > 100"}, "'add' of .* had been rejected"),
-    "other state": (DOUBLE | STRICT, "'votes' .* different state"),
-    "other message": ({"too many": "over the limit"} | STRICT, None),
-    "versioned limit": ({"> 10": "> (10 if context.version < 2 else 100)"} | STRICT, None),
+    "other state": (DOUBLE, "'votes' .* different state"),
+    "other message": ({"too many": "over the limit"}, None),
+    "versioned limit": ({"> 10": "> (10 if context.version < 2 else 100)"}, None),
 }
 CHANGE_CELLS = [
     *itertools.product([Embedded, Shared, Servers], ["clean", "kill"], [1, 2], CHANGES),
@@ -457,7 +457,7 @@ async def test_changed_logic_never_rewrites_the_past(deployed, kind, stop, versi
 @pytest.mark.parametrize("kind", [Shared, Servers])
 async def test_doctor_reports_a_different_state(deployed, kind):
     async with deployed(kind, "clean") as site:
-        site.install(1, edits={"# snapshot": "return float(self.total)"})
+        site.install(1, edits={"# snapshot": "return float(self.total)"} | LENIENT)
         async with site.open() as cluster:
             await site.deploy()
             await cluster.wait_ready()

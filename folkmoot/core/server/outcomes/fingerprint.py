@@ -10,8 +10,7 @@ classes and modules. It depends on no path, and has three parts:
   part does not cover. Their origin is unknown, so they are weaker evidence than the other parts.
 
 A value is left out if the source shows that it is computed, as in `STARTED = time.time()`. Such a
-value can differ in every process although the code is unchanged. The values that come from an
-environment variable form one further part for each variable. These parts do not count as code.
+value can differ in every process although the code is unchanged.
 """
 
 from __future__ import annotations
@@ -32,9 +31,6 @@ Fingerprint = Mapping[str, bytes]
 _Assignments = list[tuple[str, set[str]]]
 
 CONSTANTS = "constants"
-VARIABLE = "environment variable "
-"""The prefix of a part, or of an assignment's input, that stands for an environment variable."""
-_READERS = frozenset({"environ", "getenv"})
 _BYTECODE = f"{sys.implementation.name} {sys.hexversion:x} {sys.flags.optimize}"
 _COMPUTED = "()"
 """Stands for the result of a call or a subscript among the inputs of an assignment."""
@@ -48,7 +44,7 @@ def fingerprint_of(kind: type) -> Fingerprint:
     sources = {name: _read(path) for name, path in files.items()}
     own = [sources[name] for name in files if code.is_own(name, files[name])]
     assignments = [one for source in own for one in _assignments(source)]
-    computed = _made_from({_COMPUTED}, assignments)
+    computed = _computed_names(assignments)
 
     def fixed(values: Iterable[tuple[str, str]]) -> list[str]:
         return [f"{name}={text}" for name, text in values if name not in computed]
@@ -57,7 +53,6 @@ def fingerprint_of(kind: type) -> Fingerprint:
         "source": _hash(hashlib.sha256(data).hexdigest() for data in sources.values() if data),
         _BYTECODE: _hash(code.definitions + fixed(code.closure_values)),
         CONSTANTS: _hash(fixed(code.constants)),
-        **_variable_parts(code.constants + code.closure_values, assignments),
     }
 
 
@@ -180,29 +175,13 @@ def _source_files(module: ModuleType) -> Iterator[tuple[str, str]]:
                 yield name, imported
 
 
-def _variable_parts(values: list[tuple[str, str]], assignments: _Assignments) -> Fingerprint:
-    """Hash the values that come from the environment, separately for each variable.
-
-    If the source does not show a variable's name, the part is named after the value.
-    """
-    variables = {one for _, inputs in assignments for one in inputs if one.startswith(VARIABLE)}
-    parts = {one: _made_from({one}, assignments) for one in variables}
-    others = _made_from(_READERS, assignments).difference(*parts.values())
-    parts |= {f"{VARIABLE}behind {name}": {name} for name in others}
-    return {
-        part: _hash(texts)
-        for part, names in sorted(parts.items())
-        if (texts := [f"{name}={text}" for name, text in values if name in names])
-    }
-
-
-def _made_from(origins: Collection[str], assignments: _Assignments) -> set[str]:
-    """Return the names whose values depend on one of the inputs `origins`, also through others.
+def _computed_names(assignments: _Assignments) -> set[str]:
+    """Return the names whose values depend on a call or a subscript, also through other names.
 
     Scopes are ignored. If that includes a name wrongly, the hash of the source still shows an edit.
     """
     names: set[str] = set()
-    found = set(origins)
+    found = {_COMPUTED}
     while found:
         names |= found
         found = {name for name, inputs in assignments if inputs & found} - names
@@ -233,27 +212,15 @@ def _assignments(source: bytes) -> _Assignments:
 def _inputs(expression: ast.expr) -> set[str]:
     """Return the names and attributes that an expression reads.
 
-    The result also has _COMPUTED for a call or subscript, and any environment variables.
+    The result also has _COMPUTED for a call or subscript.
     """
     names = set()
     for node in ast.walk(expression):
         if isinstance(node, ast.Call | ast.Subscript):
             names.add(_COMPUTED)
-            names.update(_variable_in(node))
         if isinstance(node, ast.Name | ast.Attribute):
             names.add(node.id if isinstance(node, ast.Name) else node.attr)
     return names
-
-
-def _variable_in(node: ast.Call | ast.Subscript) -> Iterator[str]:
-    """Yield the variable that `environ[NAME]`, `environ.get(NAME)` or `getenv(NAME)` reads."""
-    reader, keys = (
-        (node.func, node.args) if isinstance(node, ast.Call) else (node.value, [node.slice])
-    )
-    if isinstance(reader, ast.Attribute) and reader.attr == "get":
-        reader = reader.value
-    if keys and getattr(reader, "attr", getattr(reader, "id", None)) in _READERS:
-        yield VARIABLE + ast.unparse(keys[0])
 
 
 def _read(path: str) -> bytes:
