@@ -7,8 +7,8 @@
 - Signals are forwarded to the command. After SIGTERM or SIGINT, it must exit within
   `stop_timeout_s`, because other clients may be waiting for the grant.
 - If the grant is lost, all of its processes get SIGTERM, and SIGKILL `grace_s` later.
-- On Linux, the kernel kills the command's main process if the supervising process is killed, so
-  that it does not continue without the grant.
+- If the supervising process is killed, so are the command's processes (`killer.py`), so that they
+  do not continue without the grant. On Linux, the kernel also kills the main process.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from folkmoot.cli.common.exits import NotExecutable, NotFound, TooLong
 from folkmoot.cli.common.platforms import require_posix
 from folkmoot.cli.common.running import TO_END, Signals
 from folkmoot.cli.jobs.descendants import Descendants
+from folkmoot.cli.jobs.killer import Killer
 from folkmoot.cli.jobs.terminal import Terminal
 
 logger = logging.getLogger("folkmoot")
@@ -74,12 +75,13 @@ async def run_guarded(
     `in_front`.
     """
     before = signals.deliver
-    with Terminal() as terminal, Descendants() as descendants:
+    with Terminal() as terminal, Killer() as killer, Descendants(killer) as descendants:
         try:
-            process = _start(command, {**variables, **terminal.variables})
+            process = _start(command, {**variables, **terminal.variables, **killer.variables})
         except OSError as error:
             kind = TooLong if error.errno == errno.E2BIG else NotExecutable
             raise kind(f"{command[0]}: {error.strerror}") from None
+        killer.aim_at({process.pid})
         terminal.share_with(process.pid, in_front=in_front)
         stop_scope = anyio.CancelScope()
 

@@ -17,6 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from folkmoot.cli.jobs.killer import Killer
+
 _PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -31,7 +33,9 @@ class Process(NamedTuple):
 class Descendants:
     """Tracks one command's descendants. Enter this context before starting the command."""
 
-    def __init__(self) -> None:
+    def __init__(self, killer: Killer) -> None:
+        """`killer` is told the process groups that each search finds."""
+        self._killer = killer
         self._sessions = {os.getsid(0)}
         """The POSIX sessions whose orphans belong to the command, and do not count as daemons."""
         ours = _children()[os.getpid()]
@@ -63,6 +67,7 @@ class Descendants:
                 found.append(one)
         for one in found:  # a breadth-first search: the list grows during the loop
             found += children.pop(one.pid, [])
+        self._killer.aim_at({command, *(one.group for one in found)} - {os.getpgrp()})
         return found
 
     def find_to_end(self, command: int) -> list[Process]:

@@ -139,7 +139,7 @@ def test_work_that_can_repeat_is_named(line):
         "channels": ["channels/named/thumbnails"],
     }
     shutil.rmtree("new")
-    warnings = cli(line, url="folkmoot://127.0.0.1:1").err
+    warnings = cli(f"{line} --no-successor", url="folkmoot://127.0.0.1:1").err
     url = f"shared://{Path('new').absolute()}" if line == RESTORE else "folkmoot://a:2"
     assert printed(warnings, "resource delete NAME") == ["--url", url]
     assert all(repr(name) in warnings for (name,) in work.values())
