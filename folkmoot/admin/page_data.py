@@ -363,6 +363,7 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
     )
     if kind == "schedule":
         found["last_due"] = answer["fired_ms"] / 1000
+        found |= {key: answer[key] for key in ("paused", "requested", "last_run")}
     elif kind == "topic" and "retention" in answer:
         found |= _topic(answer, most)
     _note_owners(connection, [*found["holders"], *found["waiters"]])
@@ -418,6 +419,7 @@ async def _jobs(connection: Conversation, queue: int) -> dict[str, object]:
         "holders": jobs,
         "holding": status.running,
         "reasons": status.reasons,
+        "paused": status.paused,
         "oldest_ready_s": None if ready_s is None else ready_s + idle_s,
     }
 

@@ -69,7 +69,7 @@ class StoredAsMap(Adapter):
 
     def watch(self, prefix: str, initial: bool) -> Watch[Any]:
         """Watch the stored keys."""
-        return self._map.watch(prefix=prefix or None, initial=initial)
+        return self._map.watch(prefix=prefix, initial=initial)
 
     def events(self, change: Any) -> list[Event]:
         """Describe a map's change."""
@@ -220,7 +220,7 @@ class MapAdapter(_Comparable):
 
     def watch_since(self, prefix: str, since: int) -> Watch[Any]:
         """Replay the map's history."""
-        return self._map.watch(prefix=prefix or None, since=since)
+        return self._map.watch(prefix=prefix, since=since)
 
     async def versioned(self, prefix: str) -> AsyncIterator[tuple[str, Entry[bytes]]]:
         """Read page by page."""

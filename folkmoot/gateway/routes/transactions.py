@@ -132,6 +132,8 @@ class QueuePut(_WithValue):
     priority: int = 0
     delay: Annotated[float, Field(ge=-DURATION_MAX_S, le=DURATION_MAX_S)] = 0
     key: str = ""
+    unique: Annotated[str, Field(min_length=1)] | None = None
+    expires: Annotated[float, Field(gt=0, le=DURATION_MAX_S)] | None = None
 
 
 class LimiterAcquire(_Named):
@@ -251,6 +253,7 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
             return partial(cluster.rate_limiter(**limit).acquire_nowait, write.count)
         case QueuePut():
             put = cluster.queue(name, codec=codec).put
+            put = partial(put, unique=write.unique, expires=write.expires)
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)
 
 

@@ -123,6 +123,7 @@ def test_work_that_can_repeat_is_named(line):
         runs = []
         with cluster.schedule("billing", every=0.01).worker(runs.append):
             wait_until(lambda: runs)
+        cluster.schedule("billing").run_now()
         cluster.queue("mail").put("later", delay=3600)
         cluster.map("celery-beat/shop/runs").set("report", 1.0)
         cluster.map("channels/named/thumbnails").set("1", "message")
