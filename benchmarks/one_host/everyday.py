@@ -42,6 +42,11 @@ from benchmarks.one_host.workers import VALUE, hold
 
 RECORD = {"name": "x" * 40, "limit": 10, "tags": ["a", "b"]}
 BATCH = {str(key): VALUE for key in range(1000)}
+REDIS_QUOTA = """
+local used = redis.call('INCR', KEYS[1])
+if used == 1 then redis.call('EXPIRE', KEYS[1], ARGV[2]) end
+return {ARGV[1] - used, redis.call('PTTL', KEYS[1])}
+"""
 WORKERS = 8
 PEERS = ["redis", "filelock", "postgresql", "etcd"]
 
@@ -77,6 +82,7 @@ def script(*lines: str) -> Call:
 def folkmoot_calls(cluster: folkmoot.sync.Cluster) -> dict[str, Call]:
     names, users = map(str, itertools.count()), cluster.map("users")
     users.set("key", RECORD)
+    quota = cluster.rate_limiter("quota", rate=10**9, window="day")
     return {
         "mutex": partial(hold, cluster.mutex("mutex")),
         "lock": lambda: hold(cluster.lock(next(names))),
@@ -84,6 +90,8 @@ def folkmoot_calls(cluster: folkmoot.sync.Cluster) -> dict[str, Call]:
         "set": partial(users.set, "key", RECORD),
         "get": partial(users.get, "key"),
         "get-new-proxy": lambda: cluster.map("users").get("key"),
+        "cache-hit": partial(users.get_or_compute, "key", RECORD.copy),
+        "quota": quota.acquire_nowait,
         "set_many": partial(cluster.map("batch").set_many, BATCH),
     }
 
@@ -98,6 +106,7 @@ def redis_calls(locks: Any, data: Any, names: Iterator[str]) -> dict[str, Call]:
         return json.loads(data.get("key"))
 
     data.set("key", json.dumps(RECORD))
+    use_quota = data.register_script(REDIS_QUOTA)
     return {
         "mutex": partial(hold, locks.lock("mutex", timeout=30)),
         "lock": lambda: hold(locks.lock(next(names), timeout=30)),
@@ -105,6 +114,8 @@ def redis_calls(locks: Any, data: Any, names: Iterator[str]) -> dict[str, Call]:
         "set": lambda: data.set("key", json.dumps(RECORD)),
         "get": get,
         "get-new-proxy": get,
+        "cache-hit": get,
+        "quota": lambda: use_quota([f"quota/{time.strftime('%F')}"], [10**9, 86400]),
         "set_many": partial(data.hset, "batch", mapping=BATCH),
     }
 

@@ -375,11 +375,6 @@ class MachineHarness:
     folkmoot_level = PROGRAM_LEVEL
     """The newest feature level."""
 
-    @property
-    def folkmoot_is_dry_run(self) -> bool:
-        """Whether the command is only being tried."""
-        return self._is_trying
-
     def folkmoot_override(self, *names: str) -> None:
         """Do nothing: the harness's calls carry no arguments.
 

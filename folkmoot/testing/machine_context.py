@@ -15,7 +15,7 @@ IN_QUERY = frozenset(name for name in dir(ListingContext) if name[0] != "_")
 _READ_ONLY = IN_QUERY | {"accept", "epoch", "is_overdue", "folkmoot_attempt", "folkmoot_until"}
 _IN_TRIAL = _READ_ONLY | {
     *("version", "worked"),
-    *("folkmoot_is_dry_run", "folkmoot_level", "folkmoot_provisional"),
+    *("folkmoot_level", "folkmoot_provisional"),
 }
 """The context members that a command can use in a transaction's dry run, before `accept()`."""
 

@@ -9,7 +9,6 @@ PAGE = "docs/recipes.md"
 
 RESULT = "Get a job's status and result"
 BATCHES = "Process jobs in batches"
-COMPUTE_ONCE = "Compute a missing value once"
 PATTERN = "Subscribe by pattern"
 
 

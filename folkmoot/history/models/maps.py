@@ -120,6 +120,8 @@ def by_key(resource: Resource) -> Iterator[Part]:
             keys.refusal(call)
         elif call.is_read:
             keys.read(call)
+        elif call.name == "folkmoot_store":
+            keys.computed(call)
         else:
             keys.write(call)
             keys.removal(call)
@@ -144,9 +146,6 @@ class _Keys:
             case "set":
                 seen = _with_version(call.arg(3, ANY_VERSION))
                 add(key, _write, seen, value, output, call.arg(2, 0), call.arg(4, 0))
-            case "folkmoot_store" if output is not None:
-                seen = _with_version(ANY_VERSION)
-                add(call.args[1], _write, seen, call.args[2], output, call.args[3])
             case "get_and_set":
                 seen = _with_value(field(output, 1))
                 add(key, _write, seen, value, field(output, 0), call.arg(2, 0))
@@ -221,6 +220,11 @@ class _Keys:
                 UNKNOWN if value is None else value, UNKNOWN if version == ANY_VERSION else version
             )
             self._add(call, key, _touch if ttl else _remove, seen, *ttl)
+
+    def computed(self, call: Call) -> None:
+        _, key, value, ttl = call.args
+        if call.output is not None:  # otherwise the value came too late
+            self._add(call, key, _write, _with_version(ANY_VERSION), value, call.output, ttl)
 
     def refusal(self, call: Call) -> None:
         checks_version = call.name in ("set", "delete", "check", *_CONDITIONAL)

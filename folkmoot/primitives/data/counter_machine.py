@@ -55,7 +55,8 @@ class CounterState(TypedDict):
 class CounterMachine(WaitingMachine, ConfigurableMachine):
     """A bounded integer, and the requests that wait for it to enter a range.
 
-    - low <= value <= high, unless the bounds were changed to exclude the value.
+    - The value is within the bounds, unless they were changed to exclude it. The index of waiters
+      then has no bounds.
     - The current value satisfies no waiter: the command or transaction that satisfies a waiter also
       removes it.
     """

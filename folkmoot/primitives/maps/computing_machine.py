@@ -131,7 +131,6 @@ class ComputingMachine(HistoryMachine):
         """End a request. If it was computing, the waiters get `failure`, or else take over."""
         callers, caller = self._folkmoot_computing, (context.session, request)
         if callers and callers.is_computing(caller):
-            context.accept()
             self._folkmoot_interrupt(context, [callers.all[caller]], failure)
         else:
             self.folkmoot_stop_waiting(context, request)
@@ -156,24 +155,22 @@ class ComputingMachine(HistoryMachine):
 
     def restore_remainder(self, data: Any) -> None:
         """Load the result of `remainder`."""
-        if len(data) == 2:
+        self.has_record = True
+        if data is not None and len(data) == 2:
             data, callers = data
-            self._folkmoot_computing, self.has_record = Computations(), True
+            self._folkmoot_computing = Computations()
             for caller in callers:
                 self._folkmoot_computing.add(*caller)
         if data is not None:
             super().restore_remainder(data)
 
     def _folkmoot_interrupt(self, context: Context, keys: Iterable[str], failure: str = "") -> None:
-        """End the computations of these keys, and tell their waiters.
-
-        The deletion of an absent key calls this without having accepted its command, so that a
-        transaction with it is refused whether or not a value is being computed.
-        """
+        """End any computations of these keys, and tell their waiters."""
         callers = self._folkmoot_computing
-        if callers is None or context.folkmoot_is_dry_run:
+        if callers is None:
             return
         for key in [key for key in keys if key in callers.by_key]:
+            context.accept()
             computing, *waiting = callers.by_key[key]
             callers.remove(*computing)
             context.worked(1 + len(waiting))
@@ -182,7 +179,6 @@ class ComputingMachine(HistoryMachine):
                 context.publish(session, "done", [request, failure or False], keep=True)
         if not callers:
             self._folkmoot_computing = None
-            self.has_record = self.folkmoot_is_configured
 
     def _folkmoot_interrupt_all(self, context: Context, prefix: str) -> None:
         """End the computations of all keys with a prefix."""

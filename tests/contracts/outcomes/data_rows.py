@@ -145,3 +145,6 @@ for kind, name, settings in [
     ("topic", "Topic.configure", {"count": 5}),
 ]:
     writes(kind, None, by("settings"))(name, **settings)
+    if name.endswith(".configure"):
+        undo = name.replace("configure", "reset_settings")
+        writes(kind, by("configure", **settings), by("settings"))(undo)

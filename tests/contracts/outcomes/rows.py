@@ -135,6 +135,22 @@ row(
 )
 
 
+async def reserve(w):
+    return await limiter(w.other).acquire(2)
+
+
+async def permits_refunded(w):
+    return 1 - await permits_used(w)
+
+
+row(
+    "RateLimiter.refund",
+    lambda w: limiter(w.mine).refund(w.subject, 1, **w.timed),
+    permits_refunded,
+    reserve,
+)
+
+
 def quick_limiter(cluster):
     return cluster.rate_limiter("r", rate=1, per=0.45, burst=1)
 

@@ -95,6 +95,7 @@ def test_no_example_goes_untested() -> None:
         "lock_for_task",
         "primary",
         "restart",
+        "api_gateway",
         "celery_app",
         "channels_chat",
         "django_site",

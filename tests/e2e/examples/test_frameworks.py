@@ -126,6 +126,18 @@ def test_fastapi_counts_once(start: Start, folkmoot_servers: Servers) -> None:
     assert len(visits) == len(set(visits)) > 950
 
 
+def test_a_new_plan_binds_the_next_request(start: Start) -> None:
+    (port,) = free_ports(1)
+    service = start("uvicorn", "--workers=2", f"--port={port}", "examples.api_gateway:app")
+    url = f"http://127.0.0.1:{port}/tenants/acme"
+    until(lambda: ask(f"{url}/usage"), service)
+    answers = [ask(f"{url}/summaries?text=hello", "POST") for _ in range(7)]
+    assert answers == [{"summary": "hello"}] * 5 + [None] * 2
+    assert ask(f"{url}/usage")["remaining"] == 20_000 - len("hello")
+    ask(f"{url}/plan/pro", "PUT")
+    assert all(ask(f"{url}/summaries?text=hello", "POST") for _ in range(20))
+
+
 def test_fastapi_streams_its_jobs_and_stops_with_an_open_stream(start: Start) -> None:
     (port,) = free_ports(1)
     serve = ("uvicorn", f"--port={port}", "--timeout-graceful-shutdown=1")

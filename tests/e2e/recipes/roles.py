@@ -56,12 +56,8 @@ class Roles:
 
     def cache_reader(self, key):
         self.journal.add("ready")
-        try:
-            value = self.recipe.get_or_compute(key, lambda: self._compute(key))
-        except folkmoot.FolkmootError as error:
-            self.journal.add("error", type(error).__name__)
-            value = self.recipe.get_or_compute(key, lambda: self._compute(key))
-        self.journal.add("got", value)
+        cache = self.recipe.cluster.map("computed")
+        self.journal.add("got", cache.get_or_compute(key, lambda: self._compute(key)))
 
     def subscriber(self, pattern):
         def on_event(event):

@@ -91,19 +91,18 @@ def test_process_jobs_in_batches(rig):
 
 
 def test_compute_a_missing_value_once(rig):
-    recipe, journal = rig.load(recipes.COMPUTE_ONCE), rig.journal
+    recipe, journal = rig.load(recipes.PATTERN), rig.journal  # any recipe provides a cluster
     rig.start_victim("cache_reader", "key")
     wait_until(lambda: journal.values("start"))
     others = rig.start("cache_reader", "key", count=2)
-    wait_until(lambda: recipe.cluster.lock("computed/key").describe().waiting == 2)
+    wait_until(lambda: len(journal.values("ready")) == 3)
     with rig.inject_fault():
         rig.open_gate()
         rig.join(*others)
     rig.join(*rig.processes)
     survivors = 3 if rig.fault in ("SIGSTOP", "restart") else 2
-    assert journal.values("got") == [recipe.cache.get("key")] * survivors
+    assert journal.values("got") == [recipe.cluster.map("computed").get("key")] * survivors
     assert len(journal.values("start")) == (1 if rig.fault == "restart" else 2)
-    assert len(journal.values("error")) == (1 if rig.fault == "SIGSTOP" else 0)
 
 
 def test_subscribe_by_pattern(rig):

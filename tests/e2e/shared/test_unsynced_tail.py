@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import sys
+from contextlib import nullcontext
 
 import pytest
 
@@ -82,6 +83,28 @@ def test_only_the_locks_of_sessions_with_a_receipt_skip_the_sync(shared, monkeyp
         assert list(shared.path.glob("unsynced.*"))
     assert not list(shared.path.glob("unsynced.*"))
     assert receipts.reaches_beyond(str(shared.path / "hard_state"), 0) is False
+
+
+def test_a_refusal_of_a_limiter_skips_the_sync(shared):
+    def quota(rate=60):
+        return cluster.rate_limiter("quota", rate=rate, window=1e9)
+
+    def refused(take):
+        with pytest.raises(folkmoot.RateLimited):
+            take()
+        return nullcontext()
+
+    def take_both():
+        with cluster.transaction() as t:
+            t.do(cluster.rate_limiter("other", rate=1000).acquire_nowait)
+            t.do(quota().acquire_nowait)
+
+    with shared.open() as cluster:
+        assert syncs_in(cluster, lambda _: nullcontext(quota().acquire_nowait())) >= 50
+        quota().acquire(10)
+        assert syncs_in(cluster, lambda _: refused(quota().acquire_nowait)) < 25
+        assert syncs_in(cluster, lambda _: refused(take_both)) < 25
+        assert syncs_in(cluster, lambda number: refused(quota(1 + number).acquire_nowait)) >= 50
 
 
 def test_a_grant_survives_a_killed_server(shared):

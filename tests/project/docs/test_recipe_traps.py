@@ -3,7 +3,6 @@
 `tests/e2e/recipes` runs the same programs in several processes, under faults.
 """
 
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partialmethod
 from unittest import mock
@@ -97,15 +96,6 @@ def retry_among_new_jobs(recipe):
     assert batches == [["urgent"], ["retry"], ["a", "b"]], "a retry shares its batch"
 
 
-def simultaneous_misses(recipe):
-    compute, lock = mock.Mock(return_value=None), recipe.cluster.lock("computed/key")
-    with ThreadPoolExecutor(3) as pool, lock:
-        calls = [pool.submit(recipe.get_or_compute, "key", compute) for _ in range(3)]
-        wait_until(lambda: lock.describe().waiting == 3)
-    assert [call.result() for call in calls] == [None] * 3
-    assert compute.call_count == 1, "each caller computes"
-
-
 def subscription_after_a_gap(recipe):
     recipe.events.configure(count=2)
     since = recipe.events.publish({"subject": "start", "data": None})
@@ -129,7 +119,6 @@ SCENARIOS = {
     failure_just_after_the_result: recipes.RESULT,
     interrupted_batch: recipes.BATCHES,
     retry_among_new_jobs: recipes.BATCHES,
-    simultaneous_misses: recipes.COMPUTE_ONCE,
     subscription_after_a_gap: recipes.PATTERN,
 }
 
@@ -141,7 +130,6 @@ REMOVALS = [
     (interrupted_batch, "first.check()", "", "acknowledged undone"),
     (retry_among_new_jobs, "first.attempt == 1 and ", "", "shares its batch"),
     (retry_among_new_jobs, "job.attempt > 1", "False", "shares its batch"),
-    (simultaneous_misses, "not cache.contains(key)", "True", "each caller computes"),
     (subscription_after_a_gap, "isinstance(message, folkmoot.Resync)", "False", "not reported"),
     (subscription_after_a_gap, 'fnmatchcase(message.value["subject"], pattern)', "True", "other"),
 ]

@@ -20,7 +20,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("wait_for", [random.randrange(1, 5), None, small]),
         *[("wait_for", [random.randrange(1, 5), small, small + random.randrange(3)])] * 2,
         ("withdraw", [random.randrange(1, 5)]),
-        ("folkmoot_configure", [settings]),
+        ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -47,6 +47,7 @@ TABLE = Table(
     filling=[("wait_for", [1, 5, None]), ("wait_for", [2, 5, 9]), ("wait_for", [3, 7, 7])],
     idle=[
         ("folkmoot_configure", [{}]),
+        ("folkmoot_reset_settings", []),
         *(("add", [0]), ("set", [0]), ("compare_and_set", [3, 4]), ("wait_for", [1, 0, None])),
         *(("wait_for", [1, 9, 5]), ("withdraw", [1])),
     ],

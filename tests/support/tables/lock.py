@@ -22,7 +22,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("release", [number]),
         ("release", [number]),
         ("break_lock", random.choice([[], [number]])),
-        ("folkmoot_configure", [settings]),
+        ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -61,6 +61,7 @@ TABLE = Table(
     filling=[("acquire", [1, 1000])],
     idle=[
         ("folkmoot_configure", [{}]),
+        ("folkmoot_reset_settings", []),
         ("folkmoot_add_ttl", [1, 9]),
         ("acquire", [1, 0]),
         ("extend", [1, 9]),

@@ -85,19 +85,35 @@ def table_of_kin(
 
 
 def with_history(table: Table) -> Table:
-    """Extend a map's test table with commands that configure its change history."""
+    """Extend a map's test table with the commands for its history and for computed values."""
     settings = [{"history": count} for count in (0, 1, 3, 40, 40, 100, -1)]
     choices = [*settings, {"history_bytes": 200}, {"history_bytes": None}]
 
     def all_operations(random: Random, number: int) -> list[Operation]:
         # Choose by `number`, because an extra random draw would change the runs of stored seeds.
         changes = choices[number % len(choices)]
-        return [*table.operations(random, number), ("folkmoot_configure", [changes])]
+        request, key = 1 + number % 2, KEYS[number // 2 % 2]
+        return [
+            *table.operations(random, number),
+            ("folkmoot_reset_settings", [])
+            if number % 5 == 1
+            else ("folkmoot_configure", [changes]),
+            ("folkmoot_compute", [request, key]),
+            ("folkmoot_store", [request, key, b"x", TTLS[number % len(TTLS)]]),
+            ("folkmoot_stop_waiting", [request]),
+            ("folkmoot_end_computing", [request, "Error" * (number % 3 == 0)]),
+        ]
 
     return attrs.evolve(
         table,
         operations=all_operations,
-        idle=[*table.idle, ("folkmoot_configure", [{}])],
+        frees=table.frees | {"folkmoot_stop_waiting", "folkmoot_end_computing"},
+        idle=[
+            *table.idle,
+            *(("folkmoot_configure", [{}]), ("folkmoot_reset_settings", [])),
+            *(("folkmoot_compute", [1, "1"]), ("folkmoot_store", [1, "x", b"", 0])),
+            *(("folkmoot_stop_waiting", [1]), ("folkmoot_end_computing", [1])),
+        ],
     )
 
 
@@ -119,6 +135,8 @@ async def use(cluster: Any, other: Any) -> None:
     assert (await users.entries())["b"].ttl
     assert await users.delete("b", if_value=4) is None
     assert await users.delete_many(["b", "c"]) == 1
+    assert await users.get_or_compute("computed", lambda: 1) == 1
+    assert await other.map("m").get_or_compute("computed", lambda: 2) == 1
     assert await users.create("mine", 0, owned=True)
     with pytest.raises(folkmoot.ConditionFailed, match="is owned by session"):
         await other.map("m").set("mine", 1, owned=True)

@@ -32,7 +32,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("retry", [number]),
         ("discard_dead", [number]),
         ("discard", random.choice([[], [number], [number]])),
-        ("folkmoot_configure", [settings]),
+        ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         ("limit", [random.choice([None, 4, 6]), random.choice([None, 0, 2])]),
     ]
 
@@ -110,6 +110,7 @@ TABLE = Table(
     filling=[("put", [b"x"])],
     idle=[
         ("folkmoot_configure", [{}]),
+        ("folkmoot_reset_settings", []),
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
         ("discard_dead", [1]),
         ("revoke", [1, "fail"]),

@@ -22,7 +22,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *[(name, [number]) for name in ("release", "release", "evict")],
-        ("folkmoot_configure", [settings]),
+        ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -53,6 +53,7 @@ TABLE = Table(
     filling=[("acquire", [1, 1000])],
     idle=[
         ("folkmoot_configure", [{}]),
+        ("folkmoot_reset_settings", []),
         ("folkmoot_add_ttl", [1, 9]),
         *(("acquire", [1, 0]), ("extend", [1, 9]), ("withdraw", [1]), ("release", [1])),
         *(("evict", [99_999]), ("keep", [1, 1]), ("resize", [1]), ("drain", [1])),

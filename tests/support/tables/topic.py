@@ -17,7 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("acknowledge", [cursor, number, number + random.randrange(9)])] * 3,
         ("withdraw", [cursor, request]),
         ("delete_cursor", [cursor]) if random.random() < 0.3 else ("consume", [cursor, request]),
-        ("folkmoot_configure", [settings]),
+        ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -39,6 +39,7 @@ TABLE = Table(
     filling=[("publish", [b""]), ("consume", [str, 1]), ("consume", ["1", 2])],
     idle=[
         ("folkmoot_configure", [{}]),
+        ("folkmoot_reset_settings", []),
         *(("acknowledge", ["1", 1, 1]), ("withdraw", ["1", 1]), ("delete_cursor", ["x"])),
         *(("consume", ["1", 0]), ("resume", ["x", 1]), ("resume", ["1", 9])),
     ],

@@ -153,6 +153,7 @@ async def use_map(user: User, entries: folkmoot.Map[str]) -> None:
         lambda: entries.create(key, value),
         lambda: entries.get_and_set(key, value),
         lambda: entries.replace(key, value, if_value=seen),
+        lambda: entries.get_or_compute(key, lambda: value, timeout=WAIT_S),
         lambda: entries.delete(key),
     )
 
@@ -189,6 +190,9 @@ async def drain(user: User, queue: folkmoot.Queue[str]) -> None:
 
 async def use_rate_limiter(user: User, limiter: folkmoot.RateLimiter) -> None:
     await limiter.acquire(timeout=WAIT_S)
+    quota = limiter.cluster.rate_limiter("quota", rate=user.random.choice([4, 8]), window=1)
+    with suppress(folkmoot.RateLimited):
+        await quota.refund(await quota.acquire_nowait(2), user.random.randrange(2))
 
 
 async def use_read_write_lock(user: User, lock: folkmoot.ReadWriteLock) -> None:

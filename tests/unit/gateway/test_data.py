@@ -129,21 +129,39 @@ async def test_head_returns_the_headers_of_get(api):
     assert (await api.head("maps/m/events")).status_code == 405
 
 
-@pytest.mark.parametrize(
-    ("kind", "settings", "other"),
-    [
-        ("semaphores", {"permits": 3}, "permits=1"),
-        ("rate-limiters", {"rate": 3, "per": 900, "burst": 3}, "rate=50&per=2"),
-    ],
-)
-async def test_conflicting_settings_are_reported(api, caplog, recwarn, kind, settings, other):
-    line = f"POST {kind}/x/acquire"
-    assert (await api.ok(line, params=settings) or {}).get("settings") == settings
+@pytest.mark.parametrize(("kind", "name"), [("semaphores", "permits"), ("rate-limiters", "rate")])
+async def test_each_request_is_bound_by_its_own_limit(api, caplog, kind, name):
+    period = "" if kind == "semaphores" else "&per=900"
+    limits = [2, 1, 3, 2, 3, 3]
+    responses = [await api.do(f"POST {kind}/x/acquire?{name}={one}{period}") for one in limits]
+    assert [one.is_success for one in responses] == [True, False, True, False, True, False]
+    assert [one.json()["settings"][name] for one in responses] == limits
     assert "folkmoot configure" not in caplog.text
-    responses = [await api.do(f"{line}?{other}") for _ in range(3)]
-    assert [one.is_success for one in responses] == [True, True, False]
-    assert [one.json()["settings"] for one in responses] == [settings] * 3
-    assert caplog.text.count("folkmoot configure") == 1
+
+
+async def test_a_quota_reports_what_remains_and_takes_refunds(api):
+    limit = "rate=10&window=month&timezone=Asia/Tokyo"
+    taken = await api.do(f"POST rate-limiters/q/acquire?{limit}&count=8")
+    assert (taken.json()["remaining"], taken.headers["ratelimit-remaining"]) == (2, "2")
+    refused = await api.do(f"POST rate-limiters/q/acquire?{limit}&count=3")
+    assert problem(refused) == (429, "rate_limited", "no")
+    assert refused.headers["retry-after"] == refused.headers["ratelimit-reset"]
+    await api.ok(f"POST rate-limiters/q/refund?{limit}&count=5&receipt={taken.json()['receipt']}")
+    assert (await api.ok(f"POST rate-limiters/q/allowance?{limit}"))["remaining"] == 7
+    for bad in "window=week", "window=60&per=1", "timezone=UTC", "window=60&count=11":
+        assert (await api.do(f"POST rate-limiters/q/acquire?rate=10&{bad}")).status_code == 400
+
+
+async def test_a_transaction_takes_all_limits_or_none(api):
+    operations = [
+        {"op": "rate_limiter.acquire", "name": "a", "rate": 5, "per": 9000},
+        {"op": "rate_limiter.acquire", "name": "b", "rate": 1, "window": "month"},
+    ]
+    results = (await api.ok("POST transactions", operations))["results"]
+    assert [one["remaining"] for one in results] == [4, 0]
+    refused = await api.do("POST transactions", operations)
+    assert (refused.status_code, refused.json()["operation"]) == (429, 1)
+    assert (await api.ok("POST rate-limiters/a/allowance?rate=5&per=9000"))["remaining"] == 4
 
 
 async def test_unreadable_settings_do_not_lose_a_grant(api, monkeypatch):

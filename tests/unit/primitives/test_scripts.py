@@ -33,7 +33,11 @@ def test_exactly_the_operator_commands_need_the_admin_permission() -> None:
     }
     configurable = "counter", "id_generator", "lock", "queue", "rate_limiter", "semaphore", "topic"
     assert operating == {
-        *(f"{kind}.folkmoot_configure" for kind in (*configurable, "map", "sorted_map")),
+        *(
+            f"{kind}.folkmoot_{name}"
+            for kind in (*configurable, "map", "sorted_map")
+            for name in ("configure", "reset_settings")
+        ),
         *("queue.folkmoot_pause", "schedule.folkmoot_pause"),
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
         *(

@@ -90,7 +90,6 @@ class _TrialContext:
     """The read-only context of a command's dry run, which ends at `accept`."""
 
     folkmoot_provisional = None
-    folkmoot_is_dry_run = True
     folkmoot_until = 0
 
     def __init__(self, entry: EntryContext) -> None:

@@ -87,11 +87,6 @@ class Context(QueryContext, Protocol):
         """The active feature level. Internal to built-in machines."""
         ...
 
-    @property
-    def folkmoot_is_dry_run(self) -> bool:
-        """Whether a transaction is only trying the command. Internal to built-in machines."""
-        ...
-
     def folkmoot_override(self, *names: str) -> None:
         """Keep arguments from changing the present settings. Internal to built-in machines.
 

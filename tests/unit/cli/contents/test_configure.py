@@ -62,3 +62,11 @@ def test_a_paused_semaphore_can_be_configured(configure, tmp_path):
     assert configure("s")[:2] == (0, "permits\t0\n")
     assert configure("s permits=3")[:2] == (0, "permits\t3\n")
     assert run(["inspect", "s"]) == 0
+
+
+def test_reset_returns_to_the_arguments(configure, tmp_path):
+    with folkmoot.sync.open(tmp_path) as cluster:
+        cluster.counter("r", bounds=(0, 5)).add()
+    assert configure("r bounds=0,9")[1].split() == ["bounds", "0,9"]
+    assert configure("r --reset bounds=0,9")[0] == ExitCode.USAGE
+    assert configure("r --reset")[1].split() == ["bounds", "0,5"]

@@ -226,7 +226,9 @@ async def test_oversized_or_invalid_arguments_are_refused_before_sending() -> No
             await m.set("k", {1})
         with pytest.raises(UsageError, match="key 5 is of type int: keys are str"):
             await m.set(5, 1)  # type: ignore[arg-type]
-        with pytest.raises(TooLarge, match=r"20000 keys and their values do not fit into one frame"):
+        with pytest.raises(
+            TooLarge, match=r"20000 keys and their values do not fit into one frame"
+        ):
             await m.set_many({str(number): "x" * 40 for number in range(20_000)})
         with pytest.raises(
             UsageError, match="consistency='strong': expected one of 'linearizable'"
