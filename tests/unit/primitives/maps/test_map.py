@@ -104,7 +104,7 @@ async def test_a_key_expires_after_its_ttl_unless_it_is_touched() -> None:
         assert entry is not None
         assert entry.ttl == pytest.approx(2, abs=1)
         await m.touch("b", 1000)
-        assert await m.touch("c") == m.revision
+        assert await m.touch("c", None) == m.revision
         assert await m.touch("nobody", 5) is None
         async with m.watch() as changes:
             it.server.advance(3000)
