@@ -1,7 +1,7 @@
 """Mirror a map into SQLite, applying each change exactly once even if the process is killed.
 
     export FOLKMOOT_URL=shared://./data
-    python examples/sqlite_mirror.py mirror.db      then: folkmoot set prices tea 4
+    python examples/sqlite_mirror.py mirror.db      then: folkmoot set prices tea 4 --type int
 
 The position is stored in the same SQL transaction as the changes. `batches()` never splits a write,
 which matters because all keys of one write share a revision.

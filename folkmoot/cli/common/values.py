@@ -3,7 +3,8 @@
 A resource's codec record says how its values are encoded, but not which types the application
 expects. The application may fail to read a value of another type. Input is therefore converted to
 the type of the value that it replaces, or else to a type among the resource's other values. If that
-is impossible, the input is rejected.
+is impossible, the input is rejected. So is text that is also JSON, if no lasting value has a type
+to follow.
 """
 
 from __future__ import annotations
@@ -120,16 +121,41 @@ class TypedValues:
             )
         return _with_float_tags(value)
 
-    def encode(
-        self, typed: bytes, type_: Type | None, *, doubts_text: bool = True
-    ) -> tuple[bytes, str]:
-        """Return the bytes to store for VALUE, and a warning or ""."""
+    def encode(self, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
+        """Return the bytes to store for a message or a job, and a warning or "".
+
+        The sampled ones come and go, so they do not decide whether VALUE is text or JSON.
+        """
+        self._require_type(typed, type_)
+        return self.encode_entry(typed, type_)
+
+    def check_new_entry(self, typed: bytes, type_: Type | None) -> None:
+        """Raise UsageError if the stored values do not show whether VALUE is text or JSON.
+
+        Strings under other keys do not show that "false" is one, which a program takes for true.
+        """
+        if type_ or self.replaced:
+            return
+        if not self.known or (_is_truth(typed) and isinstance(self.parse(typed, None), str)):
+            self._require_type(typed, type_)
+
+    def _require_type(self, typed: bytes, type_: Type | None) -> None:
+        if type_ or self.codec == "bytes":
+            return
+        if (kind := "true or false" if _is_truth(typed) else _reads_like(typed)) != "strings":
+            raise UsageError(
+                f"the value could be a string or {_KINDS[kind].one}: pass --type text or "
+                "--type json"
+            )
+
+    def encode_entry(self, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
+        """Return the bytes that VALUE stands for among the stored values, and a warning or ""."""
         with encoding_errors():
             if type_ == "tagged":
                 return stored_from_form(_tagged(typed), self.codec), ""
             value = self.parse(typed, type_)
             data = StoredCodec(self.where, self.codec).encode(value)
-        doubt = self.doubt(typed, value) if doubts_text and not type_ else ""
+        doubt = "" if type_ else self.doubt(typed, value)
         return data, doubt or _form_warning(typed, value)
 
     @property
@@ -198,9 +224,8 @@ class TypedValues:
 
     def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
         """Return the input as one of `kinds`, or `_NONE` if it fits none of them."""
-        truth = data.strip().lower()  # also accept Python's `True`, and the newline from `echo`
-        if "true or false" in kinds and truth in (b"true", b"false"):
-            return truth == b"true"
+        if "true or false" in kinds and _is_truth(data):
+            return data.strip().lower() == b"true"
         kind = "" if value is _NONE else _kind(value)
         if kind == "whole numbers" and kind not in kinds and "numbers" in kinds:
             with contextlib.suppress(OverflowError):
@@ -405,6 +430,11 @@ def _kind(value: object) -> str:
 def kind_name(value: object) -> str:
     """Return the type of a value as messages name it, such as "a list"."""
     return _KINDS[_kind(value)].one
+
+
+def _is_truth(data: bytes) -> bool:
+    """Return whether this is a boolean, also as Python spells it, or with `echo`'s newline."""
+    return data.strip().lower() in (b"true", b"false")
 
 
 def _reads_like(data: bytes) -> str:

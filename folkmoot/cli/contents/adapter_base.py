@@ -125,7 +125,15 @@ class Adapter(ABC):
     def encode(self, values: TypedValues, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
         """Prepare to write the user's input. Return its bytes, and a warning or ""."""
         self.write_as(None if values.codec == "bytes" else values.codec)
-        return values.encode(typed, type_ or ("int" if self.holds_integers else None))
+        return values.encode_entry(typed, type_ or ("int" if self.holds_integers else None))
+
+    def encode_new(
+        self, values: TypedValues, typed: bytes, type_: Type | None
+    ) -> tuple[bytes, str]:
+        """Like `encode`, for input that is stored rather than compared. Its type must be clear."""
+        if not self.holds_integers:
+            values.check_new_entry(typed, type_)
+        return self.encode(values, typed, type_)
 
     def write_as(self, codec: str | None) -> None:
         """Set the codec that a write to an empty resource records."""
@@ -222,8 +230,8 @@ class Adapter(ABC):
 
     # Export and import
 
-    def exported(self) -> AsyncIterator[RawEntry]:
-        """Yield the entries to export."""
+    def exported(self, *, is_live: bool) -> AsyncIterator[RawEntry]:
+        """Yield the entries at one revision. If `is_live`, other clients may be writing."""
         return self.entries()
 
     async def settings(self) -> Record:

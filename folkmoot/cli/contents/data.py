@@ -174,8 +174,9 @@ def set_(
     """Set KEY to VALUE and print the revision. A VALUE of "-" reads standard input.
 
     VALUE gets the type of the key's current value or, for a new key, of the other values. If
-    there are none, it is a string. Write objects as JSON. A value of a different type is
-    rejected unless you pass --type. A new resource is a map unless you pass --kind.
+    there are none, it is a string, but text that is also JSON, such as 3, needs --type. So does
+    a value of a different type, and a new true or false among strings. Write objects as JSON.
+    A new resource is a map unless you pass --kind.
 
     Without --ttl or --expires-at, any expiry that the key had is removed.
 
@@ -189,7 +190,7 @@ def set_(
 
     Types inside lists and objects are not checked. If the other values have several types, the one
     that matches VALUE is used. A boolean also accepts on/off, yes/no and 1/0. A string that looks
-    like another type, such as 3 or false, prints a warning. With --type json, write bytes as
+    like another type, such as 3, prints a warning. With --type json, write bytes as
     {"base64": "..."}. JSON can nest 100 levels; deeper stored values are shown as bytes.
     """
     from folkmoot.cli.contents.adapter_base import WriteFlags
@@ -201,7 +202,7 @@ def set_(
         if not raw:
             present = await target.replaced(key)
             values = (await target.values_for_write(codec)).instead_of(key, present)
-            data, warning = target.encode(values, typed, type_)
+            data, warning = target.encode_new(values, typed, type_)
         revision = await target.set(key, data, WriteFlags(**flags))
         options.applied = "yes"
         if warning:
@@ -260,7 +261,7 @@ def add(
     async def use(target: Adapter) -> None:
         key, typed = target.split_addition(words)
         values = await target.values_for_write(codec)
-        data, warning = (b"", "") if typed is None else target.encode(values, typed, type_)
+        data, warning = (b"", "") if typed is None else target.encode_new(values, typed, type_)
         text = NAME(key.decode(errors="surrogateescape"))
         result = await target.add(text, data, values.codec, WriteFlags(**flags))
         options.applied = "yes"

@@ -86,19 +86,20 @@ class Export:
             if reason := _why_skipped(info, is_past):
                 self._skip(f"{info.type_name} {info.name!r}", reason)
             else:
-                await self._write_section(ADAPTERS[info.type_name](cluster, info.name, timeout_s))
+                source = ADAPTERS[info.type_name](cluster, info.name, timeout_s)
+                await self._write_section(source, is_live=not is_past)
         self._file.write(
             to_line({"end": True, "resources": len(self.sections), "entries": self._count})
         )
 
-    async def _write_section(self, source: Adapter) -> None:
+    async def _write_section(self, source: Adapter, *, is_live: bool) -> None:
         info = await stored_info(source.cluster, source.name, source.timeout_s)
         codec, encoding = info.codec if info else None, await _encoding(source)
         section = Section(source.name, type(source), codec, encoding, await source.settings())
         self.sections.append(section)
         self._file.write(to_line(section.heading()))
         owned = 0
-        async for entry in source.exported():
+        async for entry in source.exported(is_live=is_live):
             if entry.owned:
                 owned += 1
                 continue

@@ -31,6 +31,7 @@ from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.tree import _checked as checked_path
 from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.primitives.maps._key_wait import Accepts, wait_for_key
+from folkmoot.primitives.maps.entry_listing import list_entries
 from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, send_all, write_entries
 from folkmoot.primitives.maps.map_machine import NOBODY, MapMachine
@@ -65,6 +66,15 @@ class StoredAsMap(Adapter):
                 self.resource, prefix=prefix, start=start, timeout=self.timeout_s
             )
             for entry in page:
+                yield entry
+
+    async def exported(self, *, is_live: bool) -> AsyncIterator[RawEntry]:
+        """Yield the entries at one revision. If `is_live`, that holds all of them in memory."""
+        if is_live:
+            for entry in await list_entries(self.resource, self.timeout_s):
+                yield entry
+        else:
+            async for entry in self.entries():
                 yield entry
 
     def watch(self, prefix: str, initial: bool) -> Watch[Any]:
@@ -449,10 +459,10 @@ class TreeAdapter(StoredAsMap):
             raise KeyError(key)
         return found[0]
 
-    async def exported(self) -> AsyncIterator[RawEntry]:
-        """Yield the nodes, omitting any whose parent was created too late for this paged read."""
+    async def exported(self, *, is_live: bool) -> AsyncIterator[RawEntry]:
+        """Yield the nodes, omitting any whose parent `list_entries` has left out."""
         ancestors = _Ancestors()
-        async for entry in self.entries():
+        async for entry in super().exported(is_live=is_live):
             if ancestors.accept(entry.key):
                 yield entry
 

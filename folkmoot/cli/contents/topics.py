@@ -57,8 +57,8 @@ def pub(
 ) -> int:
     """Publish MESSAGE and print the revision. A MESSAGE of "-" reads standard input.
 
-    MESSAGE gets the type of the topic's latest message, or is a string if there is none. Write
-    objects as JSON. Use --type to choose another type.
+    MESSAGE is a string. Text that is also JSON, such as 3 or an object, needs --type. So does a
+    string if the topic's latest message has another type.
     """
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.encoding import check_write_codec
@@ -72,7 +72,7 @@ def pub(
         if not raw:
             await check_write_codec(cluster, topic, codec, options.timeout)
             values = await _values_of(cluster, target, options, codec)
-            data, warning = values.encode(typed, type_, doubts_text=not values.known)
+            data, warning = values.encode(typed, type_)
             target = cluster.topic(topic, codec=values.stored_codec, **retention)
         revision = await target.publish(data, timeout=options.timeout)
         options.applied = "yes"

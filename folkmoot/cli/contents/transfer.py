@@ -91,8 +91,9 @@ def export(
     folkmoot export --prefix shop/ | gzip > shop.jsonl.gz
 
     Queues, topics, coordination primitives, custom machines and session-owned keys are skipped
-    and reported. Concurrent changes may or may not appear. For a complete, consistent backup,
-    use `snapshot save`.
+    and reported. Each resource is read into memory at one revision, which uses one watch. In a
+    resource with expiring or owned keys, a key that is both written and removed during the export
+    can be missing. For one revision of all resources, export a backup from `snapshot save`.
 
     A new output file has mode 0600. --prefix and --all see only the resources that you may read.
 

@@ -169,18 +169,19 @@ def test_a_configuration_keeps_the_kind_of_each_value(run: Run, cluster: LocalCl
 
 def test_a_text_that_reads_like_an_object_is_told(run: Run) -> None:
     told = "stored as a string: with --type json it is an object\n"
+    assert run("set", "new-jobs", "1", '{"kind": "mail"}').code == ExitCode.USAGE
+    run("set", "new-jobs", "0", "text")
     first = run("set", "new-jobs", "1", '{"kind": "mail"}')
     assert (first.code, first.err) == (0, f"folkmoot: '1' is {told}")
     assert run("set", "new-jobs", "1", '{"kind": "news"}').err == "", "it was told"
     assert run("set", "newer-jobs", "1", '{"kind": "mail"}', "--type", "json").err == ""
-    assert run("pub", "new-news", '{"kind": "mail"}').err == f"folkmoot: the message is {told}"
-    assert run("pub", "new-news", "5").err == ""
+    assert run("pub", "new-news", '{"kind": "mail"}').code == ExitCode.USAGE
 
 
 def test_messages_are_of_the_kind_of_the_newest(run: Run) -> None:
     run("pub", "numbers", "1", "--type", "int")
     assert run("pub", "numbers", "one").code == ExitCode.USAGE
-    run("pub", "numbers", "-2")
+    run("pub", "numbers", "-2", "--type", "int")
     found = run("sub", "numbers", "--since", "0", "--count", "2", "--json").out.splitlines()
     assert [json.loads(line)["value"] for line in found] == [1, -2]
 
@@ -309,7 +310,8 @@ def test_items_are_worked_on_by_commands(run: Run) -> None:
     done = run("queue", "work", "q", "--timeout", "0.2", "--", "sh", "-c", "echo $FOLKMOOT_VALUE")
     assert (done.code, done.out) == (0, "2\none\n")
     run("queue", "put", "q", "bad")
-    assert "stored as a string" in run("queue", "put", "q", "3").err
+    assert "--type text" in run("queue", "put", "q", "3").err
+    run("queue", "put", "q", "3", "--type", "text")
     assert [line.split("\t")[1] for line in run("queue", "next", "q").out.splitlines()] == [
         "bad",
         "3",
@@ -377,7 +379,9 @@ def test_items_are_read_by_one_codec(
     assert (refused.code, refused.out) == (ExitCode.USAGE, "")
     assert f"--codec {codec}" in refused.err
     assert run(*work, "--codec", codec, *echo).out.split() == values
-    run("queue", "put", name, "50", "--codec", codec, *(["--type", "int"] * (codec == "json")))
+    run(
+        "queue", "put", name, "50", "--codec", codec, "--type", "int" if codec == "json" else "text"
+    )
     assert run(*work, "--codec", codec, *echo).out == "50\n"
     run("queue", "put", name, "1.10", "--codec", "bytes")
     unread = run(*work, "--codec", "msgpack", "--once", *echo)

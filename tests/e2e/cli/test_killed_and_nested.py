@@ -1,6 +1,7 @@
 """A command under a grant neither outlives its killed supervisor, nor waits for that grant."""
 
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -70,7 +71,7 @@ def test_a_command_that_requests_its_parents_grant_fails(url, line):
 def test_a_python_program_that_requests_its_parents_lock_fails(url):
     program = "import folkmoot.sync as s; s.open().lock('a').acquire()"
     done = nested(url, f"lock a {shlex.join([sys.executable, '-c', program])}")
-    assert "UsageError: lock 'a' is not reentrant" in done.stderr
+    assert re.search("UsageError: .*'a' is not reentrant", done.stderr)
 
 
 @pytest.mark.parametrize(

@@ -170,7 +170,7 @@ def test_a_key_is_rotated_by_the_documented_steps_and_not_by_inspecting(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
     old = json.loads(cli("keyring init keys --json").out)["key"]
-    cli("set m k 1", url=shared.url)
+    cli("set m k 1 --type text", url=shared.url)
     shutil.copy("keys", "rotated")
     new = json.loads(cli("keyring rotate rotated --json").out)["key"]
     with monkeypatch.context() as patch:

@@ -203,7 +203,7 @@ def test_counting_cannot_be_turned_off(monkeypatch):
 
 @pytest.mark.slow
 def test_a_ttl_ends_between_two_commands(shared):
-    assert shared.cli("set", "sent", "alert", "1", "--ttl", "2")[0] == 0
+    assert shared.cli("set", "sent", "alert", "yes", "--ttl", "2")[0] == 0
     time.sleep(2)
     assert shared.cli("keys", "sent") == (0, "folkmoot: there is no map 'sent'\n")
 

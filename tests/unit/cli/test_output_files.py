@@ -33,7 +33,7 @@ def test_a_backup_may_replace_a_link_or_be_named_like_a_dash(shell, name):
 
 
 def test_an_export_reaches_the_descriptor_that_its_path_names(shell):
-    shell("set stock pears 3")
+    shell("set stock pears 3 --type text")
     with tempfile.TemporaryFile(dir=".") as file:
         shell(f"export stock -o /dev/fd/{file.fileno()}")
         file.seek(0)

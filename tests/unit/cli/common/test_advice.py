@@ -49,7 +49,7 @@ def test_arguments_are_not_listed_as_options():
 
 
 def test_the_command_that_undoes_a_deletion_keeps_the_url(shell, server_url):
-    shell("set old/map key 1")
+    shell("set old/map key one")
     shell("resource delete --prefix old/ --yes")
     assert f"export --prefix old/ --url {server_url} --before " in shell.stderr
 

@@ -107,7 +107,7 @@ def test_recorded_codec_is_used_and_ambiguity_is_reported(shell, application):
 
 def test_topics_and_queues_use_the_recorded_codec(shell, application):
     application.topic("t", codec="json").publish(4)
-    shell("pub t 5")
+    shell("pub t 5 --type int")
     assert shell("sub t --since 0 --count 2").split()[1::2] == ["4", "5"]
     application.queue("q", codec="json").put(4, delay=600)
     shell("queue put q 5 --type int")

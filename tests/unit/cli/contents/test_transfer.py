@@ -157,7 +157,7 @@ async def unavailable(*args, **options):
 def test_failed_export_keeps_the_existing_file(shell, monkeypatch, tmp_path):
     shell("set m a b")
     Path("out").write_text("earlier")
-    monkeypatch.setattr(map_adapters, "read_entries", unavailable)
+    monkeypatch.setattr(map_adapters, "list_entries", unavailable)
     shell("export m -o out", 69)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["earlier"]
 

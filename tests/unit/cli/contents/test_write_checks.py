@@ -7,7 +7,7 @@ import pytest
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    "line", ["set m a 4", "value v set 4", "add l 4", "pub t 4", "import - --into m"]
+    "line", ["set m a 4", "value v set 4", "add l 4", "pub t 4 --type int", "import - --into m"]
 )
 def test_a_write_must_not_contradict_the_recorded_codec(shell, application, line):
     application.map("m").set("a", 1)
@@ -23,7 +23,7 @@ def test_a_write_must_not_contradict_the_recorded_codec(shell, application, line
 
 def test_pub_and_sub_follow_the_recorded_codec(shell, application):
     application.topic("t", codec="json").publish(4)
-    shell("pub t 50")
+    shell("pub t 50 --type int")
     for option in ("", "--codec json"):
         lines = shell(f"sub t --since 0 --count 2 {option}").splitlines()
         assert [line.split()[-1] for line in lines] == ["4", "50"]
@@ -33,7 +33,7 @@ def test_pub_and_sub_follow_the_recorded_codec(shell, application):
 def test_a_worker_follows_the_recorded_codec(shell, application):
     jobs = application.queue("q", codec="json")
     jobs.put(4)
-    shell("queue put q 50")
+    shell("queue put q 50 --type int")
     for _ in range(2):
         shell("queue work q --once -- sh -c 'echo $FOLKMOOT_VALUE >> seen'")
     assert Path("seen").read_text().split() == ["4", "50"]
