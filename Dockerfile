@@ -4,7 +4,7 @@ ARG BASE=docker.io/library/python:3.13-slim
 FROM ${BASE} AS build
 COPY . /src
 RUN python -m venv /opt/folkmoot \
- && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast,formats,gateway]' \
+ && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast,gateway]' \
  && /opt/folkmoot/bin/pip uninstall --yes pip setuptools
 
 FROM ${BASE}

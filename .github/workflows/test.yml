@@ -41,7 +41,7 @@ jobs:
       - if: runner.os != 'Linux'
         shell: bash
         run: |
-          python -m pip install -c constraints.txt '.[gateway,formats]' -r tools/platforms/requirements.txt
+          python -m pip install -c constraints.txt '.[gateway]' -r tools/platforms/requirements.txt
           python -m tools.platforms native
 
   static:

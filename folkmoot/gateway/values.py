@@ -1,7 +1,6 @@
 """Converts between JSON text and stored values, with tags such as `$bytes` as in export files."""
 
 import base64
-import codecs
 import json
 import math
 from collections.abc import Callable
@@ -55,26 +54,11 @@ def dumps(document: object) -> bytes:
 
 
 def loads(body: bytes) -> Any:
-    """Parse JSON in UTF-8, or in UTF-16 with a BOM as PowerShell writes it. Raises UsageError."""
-    is_wide = body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    """Parse a request's JSON. Raises UsageError."""
     try:
-        document = json_form.loads(
-            body.decode("utf-16" if is_wide else "utf-8").removeprefix("\ufeff")
-        )
+        return json_form.loads(body, NESTING_MAX)
+    except json_form.TooDeep:
+        problem = f"the body is nested more than {NESTING_MAX} levels deep: flatten it"
+        raise UsageError(problem) from None
     except ValueError as error:
         raise UsageError(f"the body is not valid JSON (a string needs quotes): {error}") from None
-    if body.count(b"[") + body.count(b"{") > NESTING_MAX:
-        _check_nesting(document)
-    return document
-
-
-def _check_nesting(document: object) -> None:
-    level = [document]
-    for _ in range(NESTING_MAX + 1):
-        containers = [one for one in level if isinstance(one, dict | list)]
-        if not containers:
-            return
-        level = [
-            item for one in containers for item in (one.values() if isinstance(one, dict) else one)
-        ]
-    raise UsageError(f"the body is nested more than {NESTING_MAX} levels deep: flatten it")

@@ -15,11 +15,12 @@ SCRIPT_SUFFIX = ".exe" if sys.platform == "win32" else ""
 
 
 def use_utf8() -> None:
-    """Make redirected standard streams UTF-8 on Windows, unless the user has chosen otherwise."""
-    if sys.platform == "win32" and not os.environ.get("PYTHONIOENCODING"):
-        for stream in sys.stdin, sys.stdout, sys.stderr:
-            if isinstance(stream, io.TextIOWrapper) and stream.encoding.lower() != "utf-8":
-                stream.reconfigure(encoding="utf-8", errors=stream.errors)
+    """Make redirected standard streams UTF-8, so that no locale changes a value in a pipe."""
+    for stream in sys.stdin, sys.stdout, sys.stderr:
+        if not isinstance(stream, io.TextIOWrapper) or stream.encoding.lower() == "utf-8":
+            continue
+        if not stream.isatty():
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def has_lost_reader(descriptor: int) -> bool:

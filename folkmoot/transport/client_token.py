@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.util.text import decode_text
 
 _TOKEN = re.compile(r"[\w.@-]+:[!-~]+", re.ASCII)
 _FILE_BYTES_MAX = 4096
@@ -57,8 +57,7 @@ def _read(path: str) -> str:
             f"tls.token_file {path} cannot be read ({error.strerror}): {remedy}, and let this "
             "user read it"
         ) from None
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # from PowerShell's `>`
-    token = data.decode("utf-16" if is_utf16 else "utf-8-sig", "replace").strip()
+    token = decode_text(data, "replace").strip()
     if not _TOKEN.fullmatch(token):
         raise ConfigError(
             f"tls.token_file {path} must contain one token of the form CLUSTER:SECRET, and "

@@ -41,7 +41,7 @@ grep -v '^numpy==' constraints.txt >"$dir/constraints.txt"
 # uv, unlike pip, evaluates environment markers for the target platform.
 "$dir/tools/bin/uv" pip install -q --python "$dir/tools/bin/python" \
   --target "$dir/env/Lib/site-packages" --python-platform windows --python-version $version \
-  -r pyproject.toml --extra gateway --extra formats -c "$dir/constraints.txt" \
+  -r pyproject.toml --extra gateway -c "$dir/constraints.txt" \
   -r tools/platforms/requirements.txt numpy==1.26.4
 
 # Extensions written in Rust import ProcessPrng, which Wine 8 lacks. Forward it to RtlGenRandom.

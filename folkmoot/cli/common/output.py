@@ -101,9 +101,6 @@ class Output:
 
     def line(self, text: str) -> None:
         """Write and flush one line, so that the reader of a pipe sees it immediately."""
-        if self.as_json and getattr(self.file, "encoding", None) not in (None, "utf-8", "UTF-8"):
-            # The stream's own escapes, such as \xe9, are not valid JSON.
-            text = _BEYOND_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
         self.file.write(text + "\n")
         self.file.flush()
 

@@ -14,17 +14,21 @@ import contextlib
 import json
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain
 from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
 
 from folkmoot.api.stored_values import StoredCodec, choose_codec
-from folkmoot.cli.common.deep_json import is_json
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
 from folkmoot.primitives.values.encoding import UNSUPPORTED_VALUE
-from folkmoot.primitives.values.json_form import loads, stored_from_form, to_form
+from folkmoot.primitives.values.json_form import (
+    TooDeep,
+    is_deeper_than,
+    loads,
+    stored_from_form,
+    to_form,
+)
 from folkmoot.primitives.values.plain_values import unpack_value
 
 Codec = Literal["msgpack", "json", "bytes"]
@@ -35,7 +39,6 @@ SAMPLES = 8
 JSON_DEPTH_MAX = 100
 """The nesting limit for JSON. Python can parse deeper values than our recursive output can format.
 """
-_TOO_DEEP = f"the value is nested too deeply: the limit for JSON is {JSON_DEPTH_MAX} levels"
 
 
 @attrs.frozen
@@ -189,9 +192,8 @@ class TypedValues:
             return data
         if kinds <= {"strings"}:
             return _text(data)
-        if _is_deep_json(data):
-            raise UsageError(_TOO_DEEP)
-        value = self._like_one_of(kinds, self._with_bytes(_from_json(data)), data)
+        written = _NONE if _json_sample(data) is _NONE else _json(data)
+        value = self._like_one_of(kinds, self._with_bytes(written), data)
         if value is not _NONE:
             return value
         if "strings" in kinds or kinds == {"null"}:
@@ -277,6 +279,7 @@ def encoding_errors() -> Iterator[None]:
 
 
 _NONE = object()
+_DEEP = object()
 
 
 def _from_msgpack(data: bytes) -> object:
@@ -287,39 +290,28 @@ def _from_msgpack(data: bytes) -> object:
 
 
 def _from_json(data: bytes) -> object:
-    try:
-        return _json(data)
-    except UsageError:
-        return _NONE
+    """Decode stored JSON, or return `_NONE` if it is invalid or nested too deeply."""
+    value = _lenient_json(data)
+    return _NONE if value is _DEEP else value
 
 
 def _json_sample(data: bytes) -> object:
-    """Decode a JSON sample, or return `_NONE` if it is invalid.
-
-    A value that is nested too deeply becomes an empty list or dict, so it still counts as JSON.
-    """
-    value = _from_json(data)
-    if value is _NONE and _is_deep_json(data):
+    """Like `_from_json`, but a value that is too deep still counts, as an empty list or dict."""
+    value = _lenient_json(data)
+    if value is _DEEP:
         return {} if data.lstrip().startswith(b"{") else []
     return value
 
 
-def _is_deep_json(data: bytes) -> bool:
+def _lenient_json(data: bytes) -> object:
+    """Decode JSON that other programs may have written, in which a key can repeat."""
     try:
-        return _is_too_deep(json.loads(data))
-    except (ValueError, RecursionError) as error:
-        return isinstance(error, RecursionError) and is_json(data)
-
-
-def _is_too_deep(value: object) -> bool:
-    level = [value]
-    for _ in range(JSON_DEPTH_MAX + 1):
-        containers = [one for one in level if isinstance(one, list | dict)]
-        if not containers:
-            return False
-        contents = (one.values() if isinstance(one, dict) else one for one in containers)
-        level = list(chain.from_iterable(contents))
-    return True
+        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
+    except RecursionError:
+        return _DEEP
+    except ValueError:
+        return _NONE
+    return _DEEP if is_deeper_than(value, JSON_DEPTH_MAX) else value
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -397,7 +389,7 @@ def _form_warning(typed: bytes, value: object) -> str:
 
 def _tagged(data: bytes) -> object:
     try:
-        return loads(data.decode("utf-8-sig"))
+        return loads(data)
     except ValueError as error:
         quoted = "with --tagged, a string needs quotes: '\"like this\"'"
         raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
@@ -461,16 +453,15 @@ def _int(data: bytes) -> int:
 
 def _json(data: bytes) -> object:
     try:
-        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
-    except RecursionError:
-        invalid = "the value is not valid JSON: check its brackets, or pass --type text"
-        raise UsageError(_TOO_DEEP if is_json(data) else invalid) from None
-    except ValueError as error:
+        return loads(data, JSON_DEPTH_MAX)
+    except TooDeep as error:
+        limit = f"the limit for JSON is {JSON_DEPTH_MAX} levels"
+        raise UsageError(f"{error}: {limit}. For a string, pass --type text") from None
+    except json.JSONDecodeError as error:
         quoted = "a string needs quotes in JSON: '\"like this\"'"
         raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
-    if _is_too_deep(value):
-        raise UsageError(_TOO_DEEP)
-    return value
+    except ValueError as error:
+        raise UsageError(f"the value is not valid JSON: {error}") from None
 
 
 _DECODERS: dict[Codec, Callable[[bytes], object]] = {"msgpack": _from_msgpack, "json": _from_json}

@@ -1,4 +1,4 @@
-"""Readers for the output of `etcdctl get -w json` and `consul kv export`."""
+"""Readers for the output of `etcdctl get -w json`, `consul kv export` and Consul's HTTP API."""
 
 from __future__ import annotations
 
@@ -72,11 +72,16 @@ def etcd_members(source: Source, notify: Notify) -> Iterator[Member]:
 
 
 def consul_members(source: Source, notify: Notify) -> Iterator[Member]:
-    """Yield the keys of a Consul export."""
+    """Yield the keys of a Consul export, or of `/v1/kv/?recurse`, which capitalizes fields."""
     seen = Counter[str]()
-    yield from _entries(json_items(source), seen, is_key_encoded=False)
+    items = ((line, _lowered(item)) for line, item in json_items(source))
+    yield from _entries(items, seen, is_key_encoded=False)
     source.expect_end()
     _report(seen, notify)
+
+
+def _lowered(item: object) -> object:
+    return {name.lower(): one for name, one in item.items()} if isinstance(item, dict) else item
 
 
 def _entries(

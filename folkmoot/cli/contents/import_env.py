@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from dotenv.parser import Binding, parse_stream
 
+from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.cli.contents.import_source import LineError, Member, Notify, check_size
 
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.-]+)\}|\$\{")
@@ -16,14 +17,15 @@ default, matches without a name and is rejected, because .env dialects disagree 
 """
 _BARE_REFERENCE = re.compile(r"\$[$A-Za-z_]")
 _OPENING_QUOTE = re.compile(r"""\s*+[^\n=#]*+=[ \t]*+(['"])""")
+_QUOTED = {quote: re.compile(rf"(?:[^\\{quote}]++|\\.)*+", re.DOTALL) for quote in "'\""}
 _INVALID = "expected KEY=VALUE, with any quotes closed"
 
 
-def env_members(text: str, notify: Notify) -> Iterator[Member]:
+def env_members(text: str, limit: ValueLimit, notify: Notify) -> Iterator[Member]:
     """Yield the assignments, with each `${NAME}` outside single quotes expanded."""
     values: dict[str, str] = {}
     size_bytes, has_notified = len(text.encode()), False
-    for line, key, value, is_literal in _assignments(text):
+    for line, key, value, is_literal in _assignments(text, limit):
         if is_literal:
             values[key] = value
         else:
@@ -47,8 +49,8 @@ def _unresolved(line: int, key: str, name: str | None) -> LineError:
     return LineError(line, f"{key!r:.60} {problem}: {advice}")
 
 
-def _statements(text: str) -> Iterator[Binding]:
-    """Yield dotenv's parsed statements, rejecting an unclosed quote before the parser reaches it.
+def _statements(text: str, limit: ValueLimit) -> Iterator[Binding]:
+    """Yield dotenv's parsed statements, first rejecting a quote that is closed too late or never.
 
     The parser needs 150 bytes of memory for each character after an opening quote.
     """
@@ -59,6 +61,10 @@ def _statements(text: str) -> Iterator[Binding]:
             start = quote.end()
             if text.find(quote[1], start) < 0:
                 raise LineError(text.count("\n", 0, start) + 1, _INVALID)
+            if (quoted := _QUOTED[quote[1]].match(text, start)) and limit.is_exceeded(
+                len(quoted[0])
+            ):
+                raise LineError(text.count("\n", 0, start) + 1, limit.problem)
         try:
             statement = next(statements, None)
         except MemoryError:
@@ -70,9 +76,9 @@ def _statements(text: str) -> Iterator[Binding]:
         yield statement
 
 
-def _assignments(text: str) -> Iterator[tuple[int, str, str, bool]]:
+def _assignments(text: str, limit: ValueLimit) -> Iterator[tuple[int, str, str, bool]]:
     """Yield each line number, key and value, and whether the value is in single quotes."""
-    for key, value, (written, line), is_invalid in _statements(text):
+    for key, value, (written, line), is_invalid in _statements(text, limit):
         statement = written.lstrip()
         number = line + written[: len(written) - len(statement)].count("\n")
         if is_invalid or (key is not None and value is None):

@@ -7,21 +7,19 @@ import gzip
 import json
 import re
 import zlib
-from array import array
 from collections.abc import Callable, Iterator
-from itertools import accumulate
 from typing import IO, Any, cast
 
+from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.core.errors import UsageError
+from folkmoot.core.util.text import encoding_of
 from folkmoot.primitives.values.json_form import DECODER
 
 CHUNK_BYTES = 1 << 16
 SIZE_MAX = 64 << 20
-"""The limit for a JSON value, a run of whitespace, or a whole file in another format."""
-_LARGE_SHARE = 16
-"""A JSON value larger than `SIZE_MAX // _LARGE_SHARE` has its size checked before it is parsed."""
-_DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\1\1\xff\xff")
-_NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
+"""The limit for a run of whitespace, or a whole file that is not JSON."""
+_CHARACTERS_PER_BYTE_MAX = 8
+"""How many characters of indented or escaped JSON a stored byte may take, on average."""
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MAX = 16
 """If the end of the buffer splits a JSON token, the parse error is at most this many characters
@@ -92,22 +90,19 @@ def _decompressed(file: _Input) -> Callable[[int], bytes]:
 
 
 class Source:
-    """A forward-only reader of UTF-8 text, or of UTF-16 with a BOM as PowerShell writes it.
+    """A forward-only reader of Unicode text, which may be compressed with gzip."""
 
-    The text may be compressed with gzip.
-    """
-
-    def __init__(self, file: IO[bytes], on_progress: Callable[[int], None]) -> None:
+    def __init__(
+        self, file: IO[bytes], on_progress: Callable[[int], None], limit: ValueLimit | None = None
+    ) -> None:
         self.line = 1
+        self.limit = limit or ValueLimit()
         self._input = _Input(file, on_progress)
         self._read = _decompressed(self._input)
         self._size_bytes = self._line_count = self._reported_line = 0
         self._text, self._position = "", 0
         head = self._read(CHUNK_BYTES)
-        if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)) or b"\0" in head[:2]:
-            raise UsageError("the file is neither UTF-8 nor UTF-16 with a BOM: save it as UTF-8")
-        is_wide = head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        self._decoder = codecs.getincrementaldecoder("utf-16" if is_wide else "utf-8-sig")()
+        self._decoder = codecs.getincrementaldecoder(encoding_of(head))()
         self._append(head)
 
     def peek(self, count: int = 1) -> str:
@@ -164,7 +159,8 @@ class Source:
                 raise LineError(self.line, "the value is nested too deeply") from None
             except ValueError as error:
                 raise LineError(self.line, error) from None
-            if end < edge or not self._fill_value():  # a number may continue in the next chunk
+            if end < edge or not self._fill():  # a number may continue in the next chunk
+                self._check_value(end)
                 self._advance(end)
                 return value
 
@@ -193,17 +189,19 @@ class Source:
 
     def _fill_value(self) -> bool:
         """Read more of an incomplete JSON value. Return False at the end of the file."""
-        before = self._pending
-        check_size(before, self.line, "the JSON value")
-        if before < SIZE_MAX // _LARGE_SHARE:
-            return self._fill(before)
-        # Parsed values can take 30 times the memory of their text.
-        start = self._size_bytes - before
-        while (room := start + SIZE_MAX - self._size_bytes) >= 0 and self._fill(room):
-            pass
-        if not _has_end(self._text, self._position):
-            check_size(self._size_bytes - start, self.line, "the JSON value")
-        return self._pending > before
+        self._check_value(len(self._text))
+        return self._fill(self._pending)
+
+    def _check_value(self, end: int) -> None:
+        """Raise LineError if the JSON value, which reaches at least to `end`, is too large.
+
+        Each item of an array or object takes at least a byte, and has a separator or a bracket.
+        """
+        if (length := end - self._position) <= CHUNK_BYTES:
+            return
+        items = sum(self._text.count(mark, self._position, end) for mark in ",:[{")
+        if self.limit.is_exceeded(max(items, length // _CHARACTERS_PER_BYTE_MAX)):
+            raise LineError(self.line, self.limit.problem)
 
     def _fill(self, size_bytes: int = 0) -> bool:
         chunk = self._read(max(CHUNK_BYTES, min(size_bytes, self._pending)))
@@ -221,21 +219,6 @@ class Source:
             raise LineError(line, problem) from None
         if chunk:
             self._text, self._position = self._text[self._position :] + text, 0
-
-
-def _has_end(text: str, start: int) -> bool:
-    """Return whether the JSON string, array or object at `start` ends within the text."""
-    depth, quotes, escape = 0, 0, b""
-    for offset in range(start, len(text), CHUNK_BYTES):
-        chunk = (escape + text[offset : offset + CHUNK_BYTES].encode()).replace(b"\\\\", b"")
-        escape = b"\\" if chunk.endswith(b"\\") else b""
-        parts = chunk.replace(b'\\"', b"").translate(_DEPTH_CHANGES, _NOT_STRUCTURE).split(b'"')
-        changes = array("b", b"".join(parts[quotes % 2 :: 2]))
-        quotes += len(parts) - 1
-        if quotes > 1 if text[start] == '"' else -depth in accumulate(changes):
-            return True
-        depth += sum(changes)
-    return False
 
 
 def _has_trailing_comma(text: str, position: int) -> bool:
@@ -277,7 +260,13 @@ def json_items(source: Source) -> Iterator[tuple[int, Any]]:
 
 
 def json_members(source: Source) -> Iterator[Member]:
-    """Yield the members of one JSON object without loading all of it."""
+    """Yield the members of one JSON object without loading all of it.
+
+    If the items of a list are separate values, each is yielded in a list of its own.
+    """
     for line, key in json_keys(source):
-        yield line, key, source.value()
+        if source.limit.splits_lists and source.peek() == "[":
+            yield from ((line, key, [item]) for _, item in json_items(source))
+        else:
+            yield line, key, source.value()
     source.expect_end()

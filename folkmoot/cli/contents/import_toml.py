@@ -8,9 +8,14 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
+from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.cli.contents.import_source import LineError, Member
 from folkmoot.core.errors import UsageError
 
+CHARACTERS_MAX, _VALUES_MAX = 2 << 20, 4
+"""A file may have this many characters, or the size of this many of the cluster's largest values.
+tomllib parses a whole file at once, so only that bounds the cost of an oversized value.
+"""
 KEY_PARTS_MAX = 1000
 """tomllib needs memory quadratic in the parts of a dotted key."""
 _TOKEN = re.compile(
@@ -23,7 +28,7 @@ _TOKEN = re.compile(
 """Matches strings and comments whole, so that their dots are not counted."""
 
 
-def statements(text: str) -> Iterator[tuple[int, str]]:
+def _statements(text: str) -> Iterator[tuple[int, str]]:
     """Yield the numbered, stripped lines that are neither blank nor comments."""
     number, position = 1, 0
     for found in re.finditer(r"\S.*", text):
@@ -44,15 +49,20 @@ def _check_key_parts(text: str) -> None:
             raise LineError(line, f"a TOML key has more than {KEY_PARTS_MAX} parts: flatten it")
 
 
-def toml_members(text: str) -> Iterator[Member]:
+def toml_members(text: str, limit: ValueLimit) -> Iterator[Member]:
     """Yield the top-level keys of a TOML document. Dates and times become ISO 8601 strings."""
+    if len(text) > CHARACTERS_MAX and len(text) > _VALUES_MAX * limit.bytes_max:
+        raise UsageError(
+            f"a TOML file is limited to {CHARACTERS_MAX >> 20} MiB, and a value to "
+            f"limits.value_bytes_max ({limit.bytes_max} bytes): split it, or convert it to JSON"
+        )
     _check_key_parts(text)
     try:
         document = _without_dates(tomllib.loads(text + "\n"))
     except (ValueError, RecursionError) as error:
         raise UsageError(f"invalid TOML: {error}") from None
     lines: dict[str, int] = {}  # tomllib reports no positions for valid input
-    for number, line in statements(text):
+    for number, line in _statements(text):
         if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):
             lines.setdefault(found[1].strip("\"'"), number)
     for key, value in document.items():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
@@ -14,6 +15,7 @@ from weakref import WeakSet
 
 import yaml  # noqa: TID251 - user data, not configuration
 
+from folkmoot.cli.contents.import_limit import SMALL_BYTES, ValueLimit
 from folkmoot.cli.contents.import_source import SIZE_MAX, LineError, Member
 
 ALIASED_NODES_MAX = 1_000_000
@@ -77,8 +79,44 @@ def _top_level_pairs(loader: Any) -> Iterator[tuple[yaml.Node, yaml.Node]]:
             raise _error(root, _NOT_A_MAPPING)
 
 
-def yaml_members(text: str, on_line: Callable[[int], None] = lambda _: None) -> Iterator[Member]:
+def _check_sizes(text: str, limit: ValueLimit) -> None:
+    """Raise LineError for a value that is far too large.
+
+    This uses libyaml, which is 20 times as fast as `_Loader`, but explains errors less well.
+    """
+    depth = size_bytes = line = 0
+    value_depth = 1
+    with suppress(yaml.YAMLError):
+        for event in yaml.parse(text, yaml.CBaseLoader):
+            if isinstance(event, yaml.CollectionEndEvent):
+                depth -= 1
+                continue
+            if depth == 1:
+                is_split = limit.splits_lists and isinstance(event, yaml.SequenceStartEvent)
+                value_depth = 2 if is_split else 1
+            if depth <= value_depth:
+                size_bytes, line = 0, event.start_mark.line + 1
+            depth += isinstance(event, yaml.CollectionStartEvent)
+            size_bytes += _least_bytes(getattr(event, "value", ""))
+            if limit.is_exceeded(size_bytes):
+                raise LineError(line, limit.problem)
+            if depth > sys.getrecursionlimit():
+                return
+
+
+def _least_bytes(text: str) -> int:
+    """Return at most the stored size of a scalar. A number takes up to three digits a byte."""
+    if text in _CONSTANTS:
+        return 1
+    return 1 + (len(text) // 3 if text[0] in "+-.0123456789" else len(text))
+
+
+def yaml_members(
+    text: str, limit: ValueLimit, on_line: Callable[[int], None] = lambda _: None
+) -> Iterator[Member]:
     """Yield the top-level keys of one YAML document. Keys and dates stay as they are written."""
+    if len(text) > SMALL_BYTES:
+        _check_sizes(text, limit)
     try:
         yield from _Converter().members(_top_level_pairs(_Loader(text, on_line)))
     except yaml.MarkedYAMLError as error:

@@ -197,7 +197,7 @@ def _export(
     "--format",
     "format_",
     type=click.Choice(FORMATS),
-    help="The format of a plain file.  [default: by name and content, unless ambiguous]",
+    help="The format of a plain file.  [default: by its name]",
 )
 @click.option("--replace", is_flag=True, help="Also delete the entries that the file lacks.")
 @click.option("--missing", is_flag=True, help="Only add absent entries, and overwrite nothing.")
@@ -232,15 +232,15 @@ def import_(
     other keys are kept unless you pass --replace. Lists, values and counters are replaced, and ID
     generators only move forward. If an import is interrupted, run it again.
 
-    Files are UTF-8, or UTF-16 with a BOM, and may be compressed with gzip. A BOM, CRLF and blank
-    lines make no difference. A TOML, YAML or .env file is read into memory and is limited to
-    64 MiB, after decompression and expansion. So is one JSON value, or a run of whitespace. A TOML
-    key can have 1,000 dotted parts.
+    Files are UTF-8, UTF-16 or UTF-32, and may be compressed with gzip. A BOM, CRLF and blank lines
+    make no difference. A YAML or .env file is read into memory and is limited to 64 MiB, after
+    decompression and expansion. A TOML file is limited to 2 MiB, and a key to 1,000 dotted parts.
+    A value that far exceeds limits.value_bytes_max is refused before it has been parsed in full.
 
     \b
     Formats of plain files, and the names that select them:
-      json    .json, and text that starts with {. Values stay as written.
-      toml    Other text. Dates become ISO 8601 strings.
+      json    .json, and other text that starts with {. Values stay as written.
+      toml    .toml. Dates become ISO 8601 strings.
       yaml    .yaml, .yml. One document, with aliases and <<, but no custom
               tags. Keys and dates are strings, as written, and 1.10 is a
               number. Quote values on which YAML 1.1 and 1.2 disagree, such as
@@ -250,12 +250,10 @@ def import_(
               environment, and any other ${ is rejected. $NAME and values in
               single quotes are text.
       etcd,   Strings, or bytes if they are not UTF-8. Leases and flags are
-      consul  dropped, with a notice.
+      consul  dropped, with a notice. Consul's /v1/kv/?recurse works too.
 
-    Pass --format if the file is ambiguous: VERSION=1.10 is a string in a .env file and 1.1 in TOML,
-    and an etcd dump is also JSON. Standard input needs it for anything but JSON and TOML. So does a
-    list with --kind multi_map, where each item becomes a value. A .env file whose values are all
-    quoted is read as TOML, without expansion; a notice names any key that this changes.
+    Any other file needs --format. So do standard input that is not JSON, an etcd dump, and a list
+    with --kind multi_map, where each item becomes a value.
 
     The type check requires an existing key to keep its top-level type, unless it is null. Integers
     and floats are one type. A new key is compared with a sample of eight stored keys that the file
@@ -294,6 +292,7 @@ def import_(
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.cli.contents.export_format import HEADER
     from folkmoot.cli.contents.import_formats import read_members
+    from folkmoot.cli.contents.import_limit import ValueLimit
     from folkmoot.cli.contents.import_source import Source
     from folkmoot.cli.contents.import_spool import open_spool
     from folkmoot.cli.contents.importing import Import, plain_section
@@ -309,7 +308,7 @@ def import_(
     with open_spool() as spool, click.open_file(file, "rb") as stream:
         job = Import(spool, options.notice, replaces=replace, overwrites=not missing)
         with progress(options, "validating", 0 if file == "-" else os.path.getsize(file)) as bar:
-            source = Source(stream, bar.update)
+            source = Source(stream, bar.update, ValueLimit(lambda: _value_bytes_max(options)))
             if not (head := source.peek(256)):
                 raise UsageError("the input is empty: check the command that produced it")
             if HEADER.match(head):
@@ -329,9 +328,24 @@ def import_(
             elif code := with_adapter(options, into, kind, find_target):
                 return code
             else:
+                source.limit.splits_lists = targets[0].adapter.type_name == "multi_map"
                 members = read_members(source, file, format_, options.notice)
                 job.read_object(targets[0], members, splits_lists=bool(format_), is_tagged=tagged)
         return _apply(options, job, dry_run, missing, checks_types=bool(targets) and not any_type)
+
+
+def _value_bytes_max(options: Options) -> int:
+    from folkmoot.cli.common.connect import with_cluster
+
+    found: list[int] = []
+
+    async def use(cluster: Cluster) -> int:
+        found.append(cluster.client.limits.value_bytes_max)
+        return ExitCode.OK
+
+    if code := with_cluster(options, use):
+        raise click.exceptions.Exit(code)  # a signal has stopped the command
+    return found[0]
 
 
 def _apply(

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.util.text import decode_text
 from folkmoot.primitives.values.encoding import CodecName, Values
 
 RAW = "$raw"
@@ -91,12 +92,34 @@ def stored_from_form(form: object, codec: CodecName) -> bytes:
         raise UsageError("the value is nested too deeply") from None
 
 
-def loads(text: str) -> Any:
+class TooDeep(ValueError):
+    """JSON that has too many levels, or so many opening brackets that it cannot be parsed."""
+
+
+def loads(text: str | bytes, depth_max: int = sys.maxsize) -> Any:
     """Parse strict JSON. Raises ValueError, also for duplicate keys and numbers that overflow."""
+    if isinstance(text, bytes):
+        text = decode_text(text)
     try:
-        return _STRICT_DECODER.decode(text)
+        document = _STRICT_DECODER.decode(text)
     except RecursionError:
-        raise ValueError("the value is nested too deeply") from None
+        raise TooDeep("the value is nested too deeply") from None
+    if text.count("[") + text.count("{") > depth_max and is_deeper_than(document, depth_max):
+        raise TooDeep("the value is nested too deeply")
+    return document
+
+
+def is_deeper_than(document: object, depth_max: int) -> bool:
+    """Return whether lists and dicts are nested more than `depth_max` levels deep."""
+    level = [document]
+    for _ in range(depth_max + 1):
+        containers = [one for one in level if isinstance(one, dict | list)]
+        if not containers:
+            return False
+        level = [
+            item for one in containers for item in (one.values() if isinstance(one, dict) else one)
+        ]
+    return True
 
 
 @functools.cache

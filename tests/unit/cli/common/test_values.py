@@ -172,7 +172,7 @@ def test_an_explicit_type_overrides_the_inferred_one(type_: Type, typed: str, va
         ("text", b"\xff", "use --type bytes"),
         ("int", b"five", "'five' is not a whole number"),
         ("json", b"hello", "a string needs quotes"),
-        ("json", b"[" * 100_000, "not valid JSON"),
+        ("json", b"[" * 100_000, "nested too deeply"),
         ("json", b"[" * 5000 + b"]" * 5000, "too deep"),
     ],
 )
@@ -238,17 +238,8 @@ def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> No
         TypedValues.like("", [b'{"a":' * depth + b"1" + b"}" * depth]).parse(b"hello", None)
 
 
-@pytest.mark.parametrize(
-    ("inner", "is_json"),
-    [
-        (b'{"a": [1.5e3, "]\\"", null, {}], "b": true}, []', True),
-        *[(text, False) for text in (b"[", b"]", b"1 2", b"1,", b"{1: 2}", b"x", b'"', b"\xff")],
-        (b'{"a"]', False),
-    ],
-)
-def test_many_brackets_are_text_unless_they_are_json(inner, is_json):
-    data, mixed = b"[" * 5000 + inner + b"]" * 5000, TypedValues.like("", [b"[1]", b'"text"'])
-    assert (TypedValues.like("", [data]).codec == "json") == is_json
-    if not is_json and inner.isascii():
-        assert mixed.parse(data, None) == data.decode()
-        assert TypedValues("").encode(data, None)[1] == ""
+def test_text_with_too_many_brackets_to_parse_needs_its_type():
+    data, mixed = b"[" * 100_000 + b"x", TypedValues.like("", [b"[1]", b'"text"'])
+    with pytest.raises(UsageError, match="--type text"):
+        mixed.parse(data, None)
+    assert mixed.parse(data, "text") == data.decode()

@@ -5,6 +5,7 @@ import gzip
 import io
 import json
 import lzma
+import re
 import tracemalloc
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 
 from folkmoot.cli.contents import import_formats, import_source, import_yaml, transfer
 from folkmoot.cli.contents.import_env import env_members
+from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.cli.contents.import_source import LineError
 
 
@@ -32,6 +34,12 @@ CONSUL = json.dumps(
         {"key": "app/host", "flags": 0, "value": b64(b"db1")},
         {"key": "empty", "flags": 0, "value": ""},
         {"key": "n", "flags": 0, "value": b64(b"1.10")},
+    ]
+)
+CONSUL_HTTP = json.dumps(
+    [
+        {"LockIndex": 0, "Key": one["key"], "Flags": 0, "Value": one["value"] or None}
+        for one in json.loads(CONSUL)
     ]
 )
 DUMPED = {"app/host": "db1", "empty": "", "n": "1.10"}
@@ -78,7 +86,7 @@ def load(shell):
         (".env", 'A=x\nB="${A}/"\nC=${B}$A', "", {"A": "x", "B": "x/", "C": "x/$A"}),
         (".env", "A='${B}'\nB=\nC=${A}${B}", "", {"A": "${B}", "B": "", "C": "${B}"}),
         ("a.yaml", "a: 1\n<<: {a: 2, b: 2, c: 2}\nc: 3", "", {"a": 1, "b": 2, "c": 3}),
-        ("-", f'a = """\n{"a." * 1001}""" # {"." * 1001}', "", {"a": "a." * 1001}),
+        ("a.toml", f'a = """\n{"a." * 1001}""" # {"." * 1001}', "", {"a": "a." * 1001}),
         ("a.YML", YAML, "", FROM_YAML),
         ("a.yaml", "{a: 1}", "", {"a": 1}),
         ("-", "a: 1\n---\n", "--format yaml", {"a": 1}),
@@ -86,15 +94,11 @@ def load(shell):
         ("-", CONSUL, "--format consul", DUMPED),
         ("-", ETCD, "--format json", dict(sorted(json.loads(ETCD).items()))),
         ("-", '{"a": {"$bytes": "/w=="}}', "--tagged", {"a": b"\xff"}),
-        # These keep the values that they had before there were other formats.
-        ("a.env", 'A="x"\nB="${A}"', "", {"A": "x", "B": "${A}"}),
-        ("a.env", '{"a": 1}', "", {"a": 1}),
-        ("a.yaml", '{"a": 1e3}', "", {"a": 1000.0}),
-        ("a.yaml", "a = 1", "", {"a": 1}),
-        ("a.ini", "[a]\nb = 1", "", {"a": {"b": 1}}),
+        ("-", CONSUL_HTTP, "--format consul", DUMPED),
+        ("a.env", 'A="x"\nB="${A}"', "", {"A": "x", "B": "x"}),
+        ("a.env", "DEBUG=true", "", {"DEBUG": "true"}),
         ("a.toml", "A=1.10\nb.c=1", "", {"A": 1.1, "b": {"c": 1}}),
-        ("-", "A = 1.10\nb.c = 1", "", {"A": 1.1, "b": {"c": 1}}),
-        ("-", "PORT=80\nrate=0.50", "", {"PORT": 80, "rate": 0.5}),
+        ("a.env", "A = 1.10", "--format toml", {"A": 1.1}),
         ("-", '{"count": 1, "header": {}, "kvs": []}', "", {"count": 1, "header": {}, "kvs": []}),
     ],
     ids=lambda one: one[:12] if isinstance(one, str) else "",
@@ -116,17 +120,15 @@ def test_values(load, application, name, text, options, expected):
         ("-", json.dumps(etcd()), "", "--format etcd"),
         ("-", CONSUL, "", "--format consul"),
         ("a.json", "[1]", "", "array"),
-        ("a.env", "DEBUG=true", "", "--format env"),
-        ("-", "A=1\nVERSION=1.10", "", "line 2: 'VERSION'"),
-        ("-", "server.port=80", "", "--format env"),
+        ("-", "A = 1", "", "standard input does not show a format"),
         ("-", "A=x", "", "--format env"),
         ("-", "# note\na: 1", "", "--format yaml"),
-        ("a.properties", "server.port=80", "", "properties format"),
-        ("a.ini", "[a]\nversion = 1.10", "", "INI format"),
-        ("a.csv", "a,b", "", "CSV format"),
+        ("a.properties", "server.port=80", "", "'a.properties' does not show a format"),
+        ("a.ini", "[a]\nversion = 1.10", "", "convert the file"),
+        ("a.env", '{"a": 1}', "", "expected KEY=VALUE"),
         ("-", lzma.compress(b"{}"), "", "xz"),
         ("-", gzip.compress(b'{"a": 1}')[:-3], "", "truncated"),
-        ("-", "A=x".encode("utf-16-le"), "--format env", "UTF-8"),
+        ("-", "A=é".encode("latin-1"), "--format env", "UTF-8"),
         ("-", '{"a": 1,\n}', "", "line 1: invalid JSON: remove the comma"),
         ("-", '{"a": [1,]}', "", "remove the comma"),
         ("-", '{"a": 1 // note\n}', "", "remove the comment"),
@@ -181,7 +183,7 @@ def test_yaml_that_depends_on_the_version_is_refused():
         "-.5",
     ):
         with pytest.raises(import_yaml.LineError, match=f'line 2: YAML 1.1 .* write "{text}"'):
-            list(import_yaml.yaml_members(f"a:\n- {text}"))
+            list(import_yaml.yaml_members(f"a:\n- {text}", ValueLimit()))
 
 
 def test_yaml_aliases_cannot_expand_without_limit(load, monkeypatch):
@@ -190,20 +192,9 @@ def test_yaml_aliases_cannot_expand_without_limit(load, monkeypatch):
     assert "too often" in load("a.yaml", "k0: &k0 x\n" + levels, code=2)
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize(
-    ("text", "notice"),
-    [
-        ('A="x"\nB="${A}"', "'B' has another value than in a .env file: pass --format env"),
-        ('A="x"\nB="${C}"', "'B' has another value"),
-        ('A="x"\nB="\\u00e9"', "'B' has another value"),
-        ("A=x\nB=pa$$w", "'B' is kept as text"),
-        ("A=\"x\"\nB='${A}'", ""),
-    ],
-)
-def test_other_readings_of_an_env_file_are_reported(load, shell, text, notice):
-    load(".env", text)
-    assert notice in shell.stderr if notice else "'B'" not in shell.stderr
+def test_a_dollar_sign_that_stays_text_is_reported(load, shell):
+    load(".env", "A=x\nB=pa$$w")
+    assert "'B' is kept as text" in shell.stderr
 
 
 @pytest.mark.parametrize(
@@ -213,8 +204,6 @@ def test_other_readings_of_an_env_file_are_reported(load, shell, text, notice):
         ("blank.yaml", "\n" * 3000 + "a: " + "x" * 3000),
         ("wide.env", "A=" + "é" * 3000),
         ("doubling.env", "K0=x\n" + "".join(f"K{n + 1}=${{K{n}}}${{K{n}}}\n" for n in range(14))),
-        ("array.json", json.dumps({"a": [['"]]\\']] * 900})),
-        ("wide.json", '{"a": "' + "é" * 3000 + '"}'),
     ],
     ids=lambda one: one if len(one) < 20 else "",
 )
@@ -224,12 +213,34 @@ def test_size_limit_counts_every_byte(load, monkeypatch, name, text):
     assert "exceeds" in load(name, gzip.compress(text.encode()), code=2)
 
 
-def test_size_limit_applies_to_each_json_value(load, monkeypatch, application):
-    monkeypatch.setattr(import_source, "SIZE_MAX", 4096)
-    monkeypatch.setattr(import_source, "CHUNK_BYTES", 7)
-    values = {f"k{n}": [{'"[\\': n}] * 250 if n % 3 else '["' * 1300 for n in range(9)}
-    load("-", json.dumps(values))
-    assert dict(application.map("m").items()) == values
+ROWS = 400_000
+OVERSIZED = {
+    "a.json": lambda: '{"a": 1,\n"items": [' + '{"id": 1, "n": "x"}, ' * ROWS + "oops",
+    "b.json": lambda: '{"a": 1,\n"items": "' + "x" * (20 << 20),
+    "a.yaml": lambda: "a: 1\nitems:\n" + f"- {{name: {'x' * 40}}}\n" * 40_000 + "[oops",
+    "a.env": lambda: 'A=1\nB="' + 'x\\"' * (1 << 20) + '"',
+}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("name", OVERSIZED)
+def test_an_oversized_value_is_refused_before_its_end(load, name):
+    assert re.search("line [23]: the value far exceeds", load(name, OVERSIZED[name](), code=2))
+
+
+def test_a_large_toml_file_is_refused_before_it_is_parsed(load):
+    assert "convert it to JSON" in load("a.toml", "a = [" + "1, " * (1 << 20) + "oops", code=2)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("format_", ["json", "yaml"])
+@pytest.mark.parametrize("kind", ["map", "multi_map"])
+def test_the_size_limit_applies_to_each_value(load, application, format_, kind):
+    values = [f"{number}" + ",:" * 100_000 for number in "abcdef"]
+    document = {"k": values} if kind == "multi_map" else dict(zip("abcdef", values, strict=True))
+    load("-", json.dumps(document), f"--format {format_} --kind {kind}")
+    found = application.map("m").values() if kind == "map" else application.multi_map("m").get("k")
+    assert sorted(found) == values
 
 
 def test_yaml_is_parsed_one_key_at_a_time_with_progress():
@@ -244,13 +255,6 @@ def test_importing_an_etcd_dump_warns_of_lost_leases_and_binary_values(load, she
     assert "will not expire" in shell.stderr
     assert "as bytes" in shell.stderr
     assert application.map("m").get("a") == b"\xff"
-
-
-def test_a_missing_parser_is_named(load, monkeypatch):
-    monkeypatch.setattr(import_formats, "find_spec", lambda _: None)
-    assert "pip install pyyaml" in load("a.yaml", "a: 1", code=2)
-    assert "pip install python-dotenv" in load("a.env", "A=x", code=2)
-    load("a.env", 'A="x"')
 
 
 def test_every_reader_is_offered():
@@ -268,20 +272,20 @@ def test_lists_for_a_multimap_need_the_format(load, application):
 
 @pytest.mark.heavy
 def test_ordinary_edits_of_settings_pass_the_type_check(load):
-    load("-", "debug = true\nrate = 0.5\n[db]\nhost = 'a'\nport = 1")
+    load("a.toml", "debug = true\nrate = 0.5\n[db]\nhost = 'a'\nport = 1")
     for text in ("debug = 'false'", "debug = 0", "rate = 'half'", "db = 1", "new = 'off'"):
-        assert "--any-type" in load("-", text, code=2)
+        assert "--any-type" in load("a.toml", text, code=2)
     for text in ("[cache]\nsize = 1", "rate = 1", "rate = 0.5", "[db]\nhost = 'b'", "name = 'x'"):
-        load("-", text)
+        load("a.toml", text)
 
 
 def test_records_and_uniform_values_keep_their_shape(load, application):
     application.map("m").set_many({key: {"name": key, "age": 1} for key in "abc"})
     for key in "ad":
-        assert "missing 'age'" in load("-", f"[{key}]\nname = 'x'", code=2)
-    assert "different type" in load("-", "d = 1", code=2)
+        assert "missing 'age'" in load("a.toml", f"[{key}]\nname = 'x'", code=2)
+    assert "different type" in load("a.toml", "d = 1", code=2)
     application.map("m").set_many(dict.fromkeys("abcdefgh", 1))
-    assert "different type" in load("-", "z = 'many'", code=2)
+    assert "different type" in load("a.toml", "z = 'many'", code=2)
 
 
 def test_tags_in_a_plain_file_are_reported_once(load, shell, application):
@@ -298,7 +302,7 @@ def test_an_unclosed_quote_in_a_large_file_needs_little_memory():
     tracemalloc.start()
     try:
         with pytest.raises(LineError, match="line 4"):
-            list(env_members(text, print))
+            list(env_members(text, ValueLimit(), print))
         assert tracemalloc.get_traced_memory()[1] < 20 * len(text)
     finally:
         tracemalloc.stop()

@@ -1,11 +1,14 @@
 """Commands store the type that was meant, and export what was stored."""
 
 import json
+import os
+import subprocess
 
 import anyio
 import pytest
 
 from folkmoot.primitives.maps import entry_listing
+from tests.support.cli.secure import PROGRAM
 
 
 @pytest.mark.parametrize("value", ["false", "False", "3", "null", "[1]"])
@@ -70,3 +73,17 @@ def test_an_export_shows_all_of_a_transaction_with_its_expiry(application, expor
     assert [*found] == [*"acdef"]
     assert (found["a"]["value"], found["f"]["value"]) == ("new", "new")
     assert 400 < found["a"]["ttl"] <= 500
+
+
+def test_a_repeated_json_key_is_refused(shell, application):
+    application.map("m").set("k", {"a": 1})
+    for option in "", "--type json", "--tagged":
+        assert "more than once" in shell(f"""set m k '{{"a": 2, "a": 3}}' {option}""", 2)
+
+
+@pytest.mark.slow
+def test_a_pipe_gets_utf_8_in_any_locale(server_url, application):
+    application.map("shops").set("7", "Łódź")
+    locale = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    command = [*PROGRAM, "--url", server_url, "get", "shops", "7"]
+    assert subprocess.check_output(command, env=os.environ | locale).strip() == "Łódź".encode()

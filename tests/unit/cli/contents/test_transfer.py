@@ -165,9 +165,11 @@ def test_failed_export_keeps_the_existing_file(shell, monkeypatch, tmp_path):
 def test_interrupted_import_can_be_repeated(shell, application, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(map_adapters, "write_entries", unavailable)
-        assert "run it again" in shell("import - --into m --codec json", 80, "a = 1\nb = 2")
+        assert "run it again" in shell(
+            "import - --into m --codec json --format toml", 80, "a = 1\nb = 2"
+        )
     application.map("m", codec="json").set("b", 0, owned=True)
-    shell("import - --into m", stdin="a = 1\nb = 2")
+    shell("import - --into m --format toml", stdin="a = 1\nb = 2")
     assert application.map("m", codec="json").items() == [("a", 1), ("b", 2)]
 
 
@@ -183,7 +185,8 @@ def test_interrupted_import_can_be_repeated(shell, application, monkeypatch):
     ids=["json", "toml", "export"],
 )
 def test_windows_files(shell, application, text, encoding):
-    shell("import - --into m", stdin=f"\n{text}\n".replace("\n", "\r\n\r\n").encode(encoding))
+    line = "import - --into m" + " --format toml" * text.startswith("[")
+    shell(line, stdin=f"\n{text}\n".replace("\n", "\r\n\r\n").encode(encoding))
     assert application.map("m").items() == [("é", {"day": "2030-01-31"})]
 
 
@@ -192,7 +195,8 @@ def test_windows_files(shell, application, text, encoding):
     [b'{"a": 1,\n\n"a": 2}', b'{"a":\n\n"\xe9"}', b"{}\n\n{}", b"\na = 1\nb =", b"\n\nb = nan"],
 )
 def test_plain_object_errors_name_their_line(shell, application, text):
-    assert "line 3" in shell("import - --into m --codec json", 2, text)
+    line = "import - --into m --codec json" + " --format toml" * (b"=" in text)
+    assert "line 3" in shell(line, 2, text)
     assert application.resources() == []
 
 

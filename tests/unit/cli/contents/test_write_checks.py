@@ -16,9 +16,9 @@ def test_a_write_must_not_contradict_the_recorded_codec(shell, application, line
     application.topic("t").publish(1)
     before = shell("export m v l")
     for codec in ("json", "bytes"):
-        assert "omit --codec" in shell(f"{line} --codec {codec}", 2, "a = 4")
+        assert "omit --codec" in shell(f"{line} --codec {codec}", 2, '{"a": 4}')
     assert shell("export m v l") == before
-    shell(f"{line} --codec msgpack", stdin="a = 4")
+    shell(f"{line} --codec msgpack", stdin='{"a": 4}')
 
 
 def test_pub_and_sub_follow_the_recorded_codec(shell, application):
@@ -72,7 +72,7 @@ def test_a_plain_import_checks_types(shell, application, key):
 
 def test_an_import_of_mixed_types_can_be_resumed(shell, application):
     application.map("m").set("a", 0.5)
-    shell("import - --into m", stdin="a = 1\nb = true\nc = 'x'")
+    shell("import - --into m --format toml", stdin="a = 1\nb = true\nc = 'x'")
     assert application.map("m").values() == [1, True, "x"]
 
 
