@@ -11,6 +11,7 @@ from folkmoot.admin.data_sources import Source, source_to_edit
 from folkmoot.admin.data_values import Encoding, encoding_of, parse_integer
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Conversation
+from folkmoot.api.stored_values import StoredCodec
 from folkmoot.core.errors import ConditionFailed, FolkmootError, OutcomeUnknown, UsageError
 from folkmoot.core.protocol.codec_record import CODEC_KEY, CODEC_LEVEL, CodecClaim
 from folkmoot.core.protocol.levels import PROGRAM, level_of
@@ -18,6 +19,7 @@ from folkmoot.primitives.maps.map_machine import KEEP
 from folkmoot.transport.codec import pack
 
 _TREE_PATH = re.compile(r"(/[^/]+)+")
+_OTHER_VERSION = re.compile(r" has version \d+, not \d+")
 
 
 async def set_entry(connection: Conversation, given: Parameters) -> str:
@@ -27,6 +29,7 @@ async def set_entry(connection: Conversation, given: Parameters) -> str:
     """
     source = await source_to_edit(connection, given, "create", "update")
     encoding = await encoding_of(source, given)
+    _check_codec(source, encoding)
     await _apply(
         source, "set_entry", await _set_command(source, given, encoding), codec=encoding.name
     )
@@ -59,6 +62,16 @@ async def discard_dead(connection: Conversation, given: Parameters) -> str:
 
 EDITS = set_entry, delete_entry, retry_dead, discard_dead
 """The browser's edits. Each is served at /do/NAME, where NAME is the function's name."""
+
+
+def _check_codec(source: Source, encoding: Encoding) -> None:
+    """Raise UsageError if the chosen codec differs from the recorded one, which readers use."""
+    is_recorded = source.kind.has_codec and source.codec
+    if is_recorded and StoredCodec(source.name, source.codec).name != encoding.name:
+        raise UsageError(
+            f"{source.type} {source.name!r} records codec {source.codec}, so readers would misread "
+            f"a value in {encoding.name}: choose Automatic in the Codec menu, and open it again"
+        )
 
 
 async def _set_command(source: Source, given: Parameters, encoding: Encoding) -> list[Any]:
@@ -99,7 +112,8 @@ def _reference(source: Source, codec: str) -> int | list[Any]:
 async def _apply(source: Source, operation: str, command: list[Any], codec: str = "") -> None:
     """Run `[name, *arguments]`, and audit it unless it certainly had no effect.
 
-    Raises ConditionFailed if the command returns a false value, which means that nothing changed.
+    Raises ConditionFailed if the entry has another version, or the command returns a false value.
+    Either means that nothing changed.
     """
     target = _reference(source, codec)
     outcome: str | None = "unknown"  # also if the request is cancelled
@@ -109,7 +123,9 @@ async def _apply(source: Source, operation: str, command: list[Any], codec: str 
     except FolkmootError as error:
         if not isinstance(error, OutcomeUnknown):
             outcome = None
-        raise
+        if not (isinstance(error, ConditionFailed) and _OTHER_VERSION.search(error.args[0])):
+            raise
+        result = None
     finally:
         if outcome:
             source.connection.audit(operation, source.name, outcome)

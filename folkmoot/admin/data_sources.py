@@ -5,6 +5,8 @@ Every query names a resource by ID and uses no session, so browsing cannot creat
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import repeat
 from typing import NamedTuple
 
 import attrs
@@ -16,6 +18,8 @@ from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.transport.codec import pack
 
 PAGE_ROWS = 50
+READS_MAX = 8
+"""The most reads of values for one page. Each ends at 256 KiB, and is repeated at every refresh."""
 
 
 @attrs.frozen
@@ -32,6 +36,8 @@ class Page(NamedTuple):
 
     entries: list[Entry]
     next: str | None = None
+    unread: Sequence[Entry] = ()
+    """Further entries of the page, whose values were not read because earlier ones are large."""
 
 
 @attrs.frozen
@@ -55,10 +61,29 @@ class Source:
 
     async def page(self, given: Parameters) -> Page:
         """Return the page at `start`, from this server's state. It needs no leader."""
+        prefix, start, entries = given.text("prefix"), given.text("start"), list[Entry]()
+        if start and not self.kind.has_keys:
+            start = str(given.number("start"))
+        for _ in range(READS_MAX):
+            part = await self.read(prefix, start, PAGE_ROWS - len(entries))
+            entries += part.entries
+            if part.next is None or len(entries) == PAGE_ROWS:
+                return Page(entries, part.next)
+            start = part.next
+        if not self.kind.has_keys:
+            return Page(entries, start)
+        rest = await self._read_keys(prefix, start, PAGE_ROWS - len(entries), with_values=False)
+        return Page(entries, rest.next, rest.entries)
+
+    async def read(self, prefix: str, start: str, count: int) -> Page:
+        """Return up to `count` entries. One read ends early if their values are large."""
+        return await self._read_keys(prefix, start, count, with_values=True)
+
+    async def _read_keys(self, prefix: str, start: str, count: int, *, with_values: bool) -> Page:
         keys, values, has_more = await self.connection.read(
-            self.id, "page", given.text("prefix"), given.text("start"), None, PAGE_ROWS, True
+            self.id, "page", prefix, start, None, count, with_values
         )
-        entries = [self._listed(key, data) for key, data in zip(keys, values, strict=True)]
+        entries = list(map(self._listed, keys, values or repeat(b"")))
         return Page(entries, keys[-1] + "\0" if has_more else None)
 
     async def entry(self, given: Parameters) -> Entry | None:
@@ -84,7 +109,7 @@ class _Pairs(Source):
 class _Counter(Source):
     """A counter, whose value also serves as its version."""
 
-    async def page(self, given: Parameters) -> Page:
+    async def read(self, prefix: str, start: str, count: int) -> Page:
         return Page([Entry("", pack(await self.connection.read(self.id, "get")))])
 
     async def entry(self, given: Parameters) -> Entry:
@@ -93,11 +118,11 @@ class _Counter(Source):
 
 
 class _List(Source):
-    async def page(self, given: Parameters) -> Page:
-        start = _start(given)
-        stop = start + PAGE_ROWS
-        values, length = await self.connection.read(self.id, "slice", start, stop)
-        entries = [Entry(str(index), data) for index, data in enumerate(values, start)]
+    async def read(self, prefix: str, start: str, count: int) -> Page:
+        first = _number(start)
+        values, length = await self.connection.read(self.id, "slice", first, first + count)
+        entries = [Entry(str(index), data) for index, data in enumerate(values, first)]
+        stop = first + len(values)
         return Page(entries, str(stop) if stop < length else None)
 
     async def entry(self, given: Parameters) -> Entry | None:
@@ -107,9 +132,9 @@ class _List(Source):
 
 
 class _Messages(Source):
-    async def page(self, given: Parameters) -> Page:
+    async def read(self, prefix: str, start: str, count: int) -> Page:
         messages, has_more = await self.connection.read(
-            self.id, "tail", _start(given) or None, PAGE_ROWS
+            self.id, "tail", _number(start) or None, count
         )
         unix_ms = self.connection.server.replica.multiplexer.journal.unix
         entries = [
@@ -125,8 +150,8 @@ class _Messages(Source):
 
 
 class _DeadLetters(Source):
-    async def page(self, given: Parameters) -> Page:
-        items = await self.connection.read(self.id, "dead", _start(given), PAGE_ROWS)
+    async def read(self, prefix: str, start: str, count: int) -> Page:
+        items = await self.connection.read(self.id, "dead", _number(start), count)
         entries = [
             Entry(str(item), data, {"attempts": attempts, "reason": reason})
             for item, data, attempts, reason in items
@@ -141,8 +166,9 @@ class _DeadLetters(Source):
         return Entry(str(wanted), found[0][1]) if found and found[0][0] == wanted else None
 
 
-def _start(given: Parameters) -> int:
-    return given.number("start") if given.text("start") else 0
+def _number(start: str) -> int:
+    """Return the position for a `start` that `Source.page` has validated."""
+    return int(start or 0)
 
 
 class Kind(NamedTuple):

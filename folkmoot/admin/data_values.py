@@ -14,7 +14,7 @@ from itertools import accumulate
 import attrs
 from anyio import to_thread
 
-from folkmoot.admin.data_sources import Source
+from folkmoot.admin.data_sources import PAGE_ROWS, Source
 from folkmoot.admin.page_data import Parameters
 from folkmoot.api.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 from folkmoot.core.errors import UsageError
@@ -107,8 +107,8 @@ async def encoding_of(source: Source, given: Parameters) -> Encoding:
     if explicit or recorded:
         codec = choose_codec(where, recorded, explicit=explicit, option=option)
         return Encoding(codec, explicit or f"{recorded} (recorded)")
-    # Sample the unfiltered first page, so that the detected codec does not depend on a search.
-    stored = sorted((one.data for one in (await source.page(Parameters(b""))).entries), key=len)
+    # Sample the unfiltered first entries, so that the detected codec does not depend on a search.
+    stored = sorted((one.data for one in (await source.read("", "", PAGE_ROWS)).entries), key=len)
     samples = stored[: sum(total <= EDIT_BYTES_MAX for total in accumulate(map(len, stored)))]
     if stored and not samples:
         return Encoding(None, "Codec", f"{where} has no recorded codec: choose one with {option}")

@@ -22,6 +22,7 @@ async def entries(connection: Conversation, given: Parameters) -> object:
     for one in page.entries:
         rows.append({"key": one.key, **one.details, **encoding.preview(one.data)})
         await lowlevel.checkpoint()  # let the server run between values
+    rows += [{"key": one.key, **one.details, "size": None, "preview": None} for one in page.unread]
     return {
         "name": source.name,
         "id": source.id,

@@ -238,7 +238,7 @@ async def resources(connection: Conversation, given: Parameters) -> dict[str, ob
 
 
 async def _containing(connection: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
-    """Return the directory rows whose names contain `text`, and whether the scan was cut short.
+    """Return the rows whose names contain `text` in any case, and whether the scan was cut short.
 
     The scan stops when it has more than `RESOURCES_MAX` matches. It is cut short after
     `SEARCHED_PAGES_MAX` pages: later names are then found only if they start with `text`.
@@ -246,7 +246,7 @@ async def _containing(connection: Conversation, text: str, after: str) -> tuple[
     found: list[Any] = []
     for _ in range(SEARCHED_PAGES_MAX):
         rows = await connection.read(DIRECTORY, "list", "", after, LIST_MAX)
-        found += [row for row in rows if text in row[0]]
+        found += [row for row in rows if text.casefold() in row[0].casefold()]
         if len(rows) < LIST_MAX or len(found) > RESOURCES_MAX:
             return found, False
         after = rows[-1][0]

@@ -42,7 +42,8 @@ def console(options: Options, port: int) -> int:
     26%. A member is shown as down if the console's server cannot reach its client port. For a
     custom state machine, the console shows the integers that `describe` returns.
 
-    The search for resources matches any part of the first 5,000 names, and the start of the others.
+    The search for resources matches any part of the first 5,000 names in any case, and the exact
+    start of the others. A key prefix must match exactly.
     Actions on resources and sessions need a leader, and fail on a drained server. The console uses
     up to 51 reads a second of the viewer's rate quota.
 

@@ -249,3 +249,39 @@ def test_invisible_characters_in_keys_are_shown(scene, cluster):
     expect(cells).to_have_text([shown[key] for key in sorted(shown)])
     press(cells.last.locator(".."), "Edit")
     expect(scene.page.locator("#entry-title")).to_have_text(shown["\ufeffb"])
+
+
+def test_the_editor_asks_before_it_loses_text_or_adds_an_empty_key(scene, cluster):
+    page, users = scene.page, cluster.map("users")
+    editor, question = page.locator("#editor"), page.locator("#question")
+    text = page.get_by_label("Value as JSON")
+    users.set("ann", 1)
+    scene.go("resource?name=users")
+    press(scene.part("Data"), "Add")
+    page.keyboard.press("Escape")
+    expect(editor).to_be_hidden()
+    press(scene.part("Data"), "Add")
+    text.fill("2")
+    for _ in range(2):
+        text.press("Escape")
+        press(question, "Cancel")
+        expect(text).to_have_value("2")
+    press(editor, "Save")
+    expect(question).to_contain_text("empty key")
+    press(question, "Cancel")
+    press(editor, "Cancel")
+    press(question, "Discard")
+    expect(editor).to_be_hidden()
+    assert users.keys() == ["ann"]
+
+
+def test_a_listing_leads_back_and_says_when_the_server_is_silent(scene, cluster):
+    page, first = scene.page, scene.part("Data").locator("[data-label=Key]").first
+    cluster.map("users").set_many({f"{n:03}": n for n in range(120)})
+    scene.go("resource?name=users")
+    steps = [("Next page →", "050"), ("Next page →", "100")]
+    for label, key in *steps, ("← Previous page", "050"), ("← Previous page", "000"):
+        scene.click(label)
+        expect(first).to_have_text(key)
+    page.route("**/data/entries*", lambda route: route.abort())
+    expect(scene.part("Data")).to_contain_text("This server does not answer.")

@@ -164,7 +164,7 @@ async def test_edits_check_the_version_and_are_audited_without_data(console, clu
     await flags.set("secret key", 1)
     entry = await console.open("secret key")
     await console.save(entry, text='"secret value"')
-    await console.save(entry, 409)
+    assert "was changed or deleted" in await console.save(entry, 409)
     await console.post("/do/delete_entry", 409, **entry)
     assert "already exists" in await console.save(entry, 409, version=0)
     assert "replaced" in await console.save(entry, 409, id=entry["id"] + 1)
@@ -239,7 +239,7 @@ async def test_tree_edits_leave_no_orphans(console, cluster):
     for key, status in ("b", 400), ("/b/c", 409), ("/a/b", 200):
         await console.save(parent, status, key=key, version=0)
     assert "children" in await console.post("/do/delete_entry", 409, **parent)
-    assert "version" in await console.post("/do/delete_entry", 409, **parent | {"key": "/a/b"})
+    assert "changed" in await console.post("/do/delete_entry", 409, **parent | {"key": "/a/b"})
     await console.post("/do/delete_entry", **await console.open("/a/b"))
     assert [row["key"] for row in await console.rows()] == ["/a"]
 
@@ -297,3 +297,26 @@ def test_the_app_imports_neither_the_node_nor_the_browser():
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     unwanted = "folkmoot.node", "folkmoot.admin.data", "folkmoot.api.stored_values"
     assert [name for name in modules if name.startswith(unwanted)] == []
+
+
+async def test_a_save_needs_the_recorded_codec(console, cluster):
+    limits = cluster.map("x", int)
+    await limits.set("k", 50)
+    refusal = await console.save(await console.open(codec="json"), 400, text="5")
+    assert "records codec msgpack" in refusal
+    assert await limits.get("k") == 50
+    await console.save(await console.open(codec="msgpack"), text="5")
+    assert await limits.get("k") == 5
+
+
+@pytest.mark.heavy
+async def test_large_values_do_not_shrink_a_page(console, cluster):
+    keys = [f"{number:02}" for number in range(60)]
+    await cluster.map("x").set_many(dict.fromkeys(keys, 1))
+    for count in 2, 12:
+        for key in keys[:count]:
+            await cluster.map("x").set(key, "x" * 300_000)
+        rows = (await console.post("/data/entries"))["rows"]
+        assert [row["key"] for row in rows] == keys[:50]
+        assert rows[-1]["preview"] == ("1" if count == 2 else None)
+        assert [row["key"] for row in await console.rows()] == keys

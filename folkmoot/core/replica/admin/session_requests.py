@@ -89,10 +89,12 @@ class SessionRequests:
     ) -> list[dict[str, object]]:
         """List up to `limit` sessions, each with what it owns, such as locks.
 
-        A session is listed only if its ID is above `after` and its client's name contains `search`.
+        A session is listed only if its ID is above `after` and its client's name contains `search`,
+        in any case.
         """
         state = self._member.multiplexer
-        matching = (one for one in state.sessions if one.id > after and search in one.client_name)
+        later, search = (one for one in state.sessions if one.id > after), search.casefold()
+        matching = (one for one in later if search in one.client_name.casefold())
         found = list(islice(matching, limit))
         self._meter.work += len(state.sessions) // 100 + INSPECTED_MAX // 10
         return [_row(one, state.time) | _holdings(one, len(found)) for one in found]
