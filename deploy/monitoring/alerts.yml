@@ -3,7 +3,9 @@ groups:
   - name: folkmoot
     rules:
       - alert: FolkmootNoLeader
-        expr: max by (job) (folkmoot_is_leader or 0 * up{job=~"folkmoot.*"}) == 0
+        expr: >-
+          max by (job) (folkmoot_is_leader
+          or 0 * (up{job=~"folkmoot.*"} unless on (job) last_over_time(folkmoot_gateway_info[1d]))) == 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -49,6 +49,9 @@ _ROUTERS = (
 _ROUTES = tuple(route for router in _ROUTERS for route in router.routes)
 _DISPATCHER = Dispatcher(_ROUTES)
 _METRICS = """\
+# HELP folkmoot_gateway_info Always 1. The alerts use it to tell a gateway from a server.
+# TYPE folkmoot_gateway_info gauge
+folkmoot_gateway_info 1
 # HELP folkmoot_certificate_reload_failed 1 while the certificate files are unusable.
 # TYPE folkmoot_certificate_reload_failed gauge
 folkmoot_certificate_reload_failed {}

@@ -70,6 +70,11 @@ class Holder:
 def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) -> Holder:
     """Create a cluster's CA. Its key can issue server certificates, so keep it off the servers."""
     check_name(cluster, "cluster")
+    if not all(cluster.split(".")):  # the name becomes the host of a URI
+        raise UsageError(
+            f"cluster {cluster!r}: remove the final or doubled dot, because programs in Go, such "
+            "as Prometheus, cannot read certificates with such a name"
+        )
     if (directory / AUTHORITY_KEY).exists():
         raise UsageError(f"{directory / AUTHORITY_KEY} already exists: choose another directory")
     key = ec.generate_private_key(ec.SECP256R1())

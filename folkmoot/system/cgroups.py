@@ -81,6 +81,7 @@ def _free_in(version: _Version, groups: list[Path]) -> Iterator[int]:
         if limit < _UNLIMITED_BYTES:
             stat, prefix = _stat(group), version.stat_prefix
             cached = stat.get(f"{prefix}inactive_file", 0) + stat.get(f"{prefix}active_file", 0)
+            cached += stat.get("slab_reclaimable", 0)  # version 1 does not report it
             yield limit - max(int(read_text(group / version.usage_file) or 0) - cached, 0)
 
 

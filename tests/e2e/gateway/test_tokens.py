@@ -199,7 +199,8 @@ async def test_https_certificate_is_reloaded(tmp_path):
 async def test_certificate_expiry_and_a_failed_reload_are_metrics(tmp_path):
     async def metric():
         response = await api.get(f"{api.gateway.address}/metrics", headers={"Host": "pod.test"})
-        family, expiry = text_string_to_metric_families(response.text)
+        marker, family, expiry = text_string_to_metric_families(response.text)
+        assert marker.name == "folkmoot_gateway_info"
         assert family.name == "folkmoot_certificate_reload_failed"
         assert expiry.name == "folkmoot_certificate_expiry_timestamp_seconds"
         days = round((expiry.samples[0].value - issued.stat().st_mtime) / 86_400)

@@ -14,6 +14,7 @@ import folkmoot
 from folkmoot.admin import AdminApp
 from folkmoot.admin.metrics import families, render
 from folkmoot.core.client.client import Client
+from folkmoot.gateway.app import _METRICS
 from tests import ROOT
 from tests.support.alerts import FILES, RULES, SLOW, STORIES, needs_prometheus, promtool
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
@@ -38,7 +39,7 @@ async def test_names_and_types_are_stable(found: dict[str, Any], rewrite: bool) 
 async def test_alerts_and_dashboard_use_what_there_is(found: dict[str, Any]) -> None:
     words = re.compile(r'folkmoot_\w+|(?:le|state)="[^"]+"')
     for path in FILES.iterdir():
-        assert {*words.findall(path.read_text())} <= {*words.findall(render(found))}
+        assert {*words.findall(path.read_text())} <= {*words.findall(render(found) + _METRICS)}
     assert [one["alert"] for one in RULES] == [f"Folkmoot{name}" for name in STORIES]
 
 
@@ -123,3 +124,25 @@ async def test_an_unknown_running_age_has_no_value(found):
 def test_a_pattern_of_queues_is_rejected():
     with pytest.raises(folkmoot.ConfigError, match="list each name in full"):
         folkmoot.AdminConfig(metrics_queues="mail/*")
+
+
+@pytest.mark.slow  # needs Prometheus
+@needs_prometheus
+def test_a_job_of_gateways_needs_no_leader(tmp_path: Path) -> None:
+    series = {
+        'up{job="folkmoot-gateway"}': "1x30 0x30",
+        'folkmoot_gateway_info{job="folkmoot-gateway"}': "1x30 stale",
+        'up{job="folkmoot"}': "0x60",
+    }
+    firing = 'count by (job) (ALERTS{alertname="FolkmootNoLeader",alertstate="firing"})'
+    only_servers = [{"labels": '{job="folkmoot"}', "value": 1}]
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": firing, "eval_time": at, "exp_samples": only_servers} for at in ("20m", "1h")
+        ],
+    }
+    file = tmp_path / "test.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(FILES / "alerts.yml")], "tests": [test]}))
+    promtool("test", "rules", file)

@@ -57,6 +57,14 @@ def test_without_limits_it_is_what_the_machine_has_available(system: System) -> 
     assert system.look() == 900
 
 
+def test_reclaimable_kernel_cache_is_free(system: System) -> None:
+    system.write("proc/self/cgroup", "0::/app\n")
+    system.group("/app", str(500 * MIB), 490)
+    before = system.look()
+    system.write("sys/fs/cgroup/app/memory.stat", f"slab_reclaimable {300 * MIB}\n")
+    assert system.look() - before == 300
+
+
 def test_the_address_space_counts_less_what_is_mapped(
     system: System, monkeypatch: pytest.MonkeyPatch
 ) -> None:
