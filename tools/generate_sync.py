@@ -151,8 +151,6 @@ QUEUED = {
     *("revoke_lease", "resign", "evict", "break_lock"),
 }
 """The methods that a finalizer may call in the event loop's thread, where they cannot wait."""
-WARNING = {"Schedule.run"}
-"""The methods that may log a warning from the event loop, which needs their caller's line."""
 AS_DICT = '''
     def as_dict(self) -> MapDict[V]:
         """Return a `MutableMapping` that reads and writes this map."""
@@ -225,7 +223,6 @@ class Writer:
             "tzinfo": "datetime",
             **HOMES,
             "instead": "folkmoot.core.diagnostics.usage_hints",
-            "record_caller_line": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
         self.typing = {"Any", "Generic", "TypeVar", "Unpack", "overload", "ParamSpec"}
@@ -331,8 +328,6 @@ class Writer:
         lines.append(_indented(_docstring(node, 8)))
         body = BY_HAND.get(f"{owner}.{node.name}")
         if body is None:
-            if f"{owner}.{node.name}" in WARNING:
-                lines.append("    record_caller_line()")
             if node.name in QUEUED:
                 lines += self.queued(owner, node, returned)
             lines.append("    " + self.body(owner, node, returned))

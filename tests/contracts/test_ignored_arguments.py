@@ -4,7 +4,7 @@ import ast
 import copy
 import gc
 import inspect
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
@@ -122,6 +122,18 @@ async def test_all_subscribers_are_listed(monkeypatch):
             topic = folkmoot.Topic(client.resource("t", "topic"))
             await stack.enter_async_context(topic.subscribe())
             assert len({*await topic.subscribers()}) == count
+
+
+async def test_candidates_are_listed_whole_or_not_at_all():
+    async with folkmoot.open("memory://") as cluster:
+        election = cluster.election("e")
+        for _ in range(4):
+            lease = await cluster.lease(60)
+            with suppress(folkmoot.OperationTimeout):
+                await election.acquire(bytes(200_000), lease=lease, keep_place=True, timeout=0)
+        with pytest.raises(folkmoot.LimitExceeded, match="3 candidates"):
+            await election.candidates()
+        assert (await election.describe()).waiting == 3
 
 
 async def test_a_slow_reader_of_states_learns_what_it_has_missed(monkeypatch):

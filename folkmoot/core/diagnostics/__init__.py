@@ -12,7 +12,6 @@ other modules are independent helpers:
     printable         escapes external text, which must pass through it before being displayed
     usage_hints       errors that show the correct way to call the API
     guessed_names     method names of other libraries, and their counterparts
-    unapplied         warnings about ignored arguments and truncated results
     internal_members  hides library-only members of public classes
     lease_names       display names of leases
     damage_advice     the remedies for damaged or lost data files

@@ -31,7 +31,6 @@ import sys
 import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextvars import ContextVar
 from operator import attrgetter
 from types import FunctionType
 from typing import Any, NoReturn, TypeVar, cast
@@ -44,7 +43,6 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
-_RECORDED_LINE = ContextVar("folkmoot_line", default="")
 
 _STATEMENTS = {
     "with": ("__enter__", "__exit__"),
@@ -267,19 +265,6 @@ def has_caller() -> bool:
     """
     package = _outside_frame().f_globals.get("__name__", "").partition(".")[0]
     return package not in ("anyio", "trio", "uvloop") and package not in sys.stdlib_module_names
-
-
-def caller_line() -> str:
-    """Return the application's "path:line: " to start a logged warning, or "" if it is unknown."""
-    if not has_caller():
-        return _RECORDED_LINE.get()
-    frame = _outside_frame()
-    return f"{frame.f_code.co_filename}:{frame.f_lineno}: "
-
-
-def record_caller_line() -> None:
-    """Record the line of a blocking call for `caller_line`. The event loop gets its context."""
-    _RECORDED_LINE.set(caller_line() if has_caller() else "")
 
 
 def _outside_frame() -> Any:

@@ -37,12 +37,12 @@ from folkmoot.core.client.first_call import (
     local_limit_noted,
 )
 from folkmoot.core.client.resource import Call, Operation, Undo
-from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ElectionTimeout,
     FolkmootError,
     LeadershipLost,
+    LimitExceeded,
     NotHeld,
     UsageError,
 )
@@ -579,14 +579,20 @@ class Election(Proxy, Watchable, Generic[V]):
         return None if found is None else _leader(self._values, found)
 
     async def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
-        """Return the waiting candidates in order. Long queues are truncated.
+        """Return the waiting candidates in order.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            LimitExceeded: They are over 1,000 or 256 KiB. `describe()` lists the first ones.
         """
         found = await self.describe(**options)
         if len(found.candidates) < found.waiting:
-            report_unapplied("candidates", self.name)
+            raise LimitExceeded(
+                f"{self!r}: {found.waiting} candidates do not fit into one response: describe() "
+                f"lists the first {len(found.candidates)}, and counts all"
+            )
         return found.candidates
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
@@ -606,7 +612,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
     async def resign(
         self,
-        candidate: Candidate[V] | Leader[V] | int | None = OMITTED,
+        candidate: Candidate[V] | Leader[V] | int = OMITTED,
         *,
         timeout: Duration | None = None,
     ) -> int:
@@ -618,15 +624,15 @@ class Election(Proxy, Watchable, Generic[V]):
 
         Args:
             candidate: The candidate or its number. Omit it to withdraw all of this client's
-                candidates. `None` does the same, with a warning.
+                candidates.
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
 
         Returns:
             The number of candidates withdrawn.
         """
         effect = "withdraws all of this client's candidates"
-        candidate = selection(candidate, self, "resign(None)", effect)
-        number = None if candidate is None else _number(candidate)
+        wanted = selection(candidate, self, "resign(None)", effect)
+        number = None if wanted is None else _number(wanted)
         claim = held_by_client(self._resource)
         if claim is not None and claim.scope is not None:
             claim = None  # the term belongs to a lease, so the command leaves it alone

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from folkmoot.cli.common.unused_options import RULES
-from folkmoot.core.diagnostics import unapplied
 
 CASES = [
     ("set m k v --raw", "--codec json", 0),
@@ -52,10 +51,9 @@ def test_an_option_with_an_effect_is_not_named(shell):
 
 
 @pytest.mark.slow
-def test_a_grace_that_does_not_fit_the_lease(shell, lease, caplog, monkeypatch):
-    monkeypatch.setattr(unapplied, "_logged", {})
-    shell(f"lock l --lease env --grace 300 -- {shlex.quote(sys.executable)} -c pass")
-    assert "--grace is cut to 240 s" in caplog.text
+def test_a_grace_that_does_not_fit_the_lease_is_refused(shell, lease):
+    line = f"lock l --lease env --grace 300 -- {shlex.quote(sys.executable)} -c pass"
+    assert "allows 240 s" in shell(line, code=78)
 
 
 @pytest.mark.parametrize("delay", ["0", "-0.2"])
