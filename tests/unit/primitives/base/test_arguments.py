@@ -140,7 +140,7 @@ async def test_attempts_bind_the_jobs_that_a_proxy_takes(pair, waits):
     once, producer, taken = pair[1].queue("q", attempts=1), pair[0].queue("q", attempts=9), []
 
     async def take():
-        taken.append(await once.acquire())
+        taken.append(await once.obtain())
 
     async with anyio.create_task_group() as tasks:
         if waits:
@@ -151,7 +151,7 @@ async def test_attempts_bind_the_jobs_that_a_proxy_takes(pair, waits):
             await take()
     await producer.put("other")
     await taken[0].fail()
-    assert [one.value for one in await once.dead_letters()] == ["charge"]
+    assert [one.value for one in await once.dead()] == ["charge"]
 
 
 @pytest.mark.parametrize(("holder", "other"), [(60, 0), (0, 60)])
