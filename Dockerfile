@@ -4,7 +4,7 @@ ARG BASE=docker.io/library/python:3.13-slim
 FROM ${BASE} AS build
 COPY . /src
 RUN python -m venv /opt/folkmoot \
- && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast,formats,gateway]' \
+ && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast,gateway]' \
  && /opt/folkmoot/bin/pip uninstall --yes pip setuptools
 
 FROM ${BASE}
@@ -30,4 +30,4 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
     CMD curl -fsk --noproxy '*' https://127.0.0.1:7420/health/ready \
      || curl -fs --noproxy '*' http://127.0.0.1:7420/health/ready || exit 1
 ENTRYPOINT ["folkmoot"]
-CMD ["server", "--address", "127.0.0.1:7410,127.0.0.1:7400"]
+CMD ["server", "--node-id", "1", "--member", "1=127.0.0.1:7410,127.0.0.1:7400"]

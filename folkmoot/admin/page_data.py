@@ -238,7 +238,7 @@ async def resources(connection: Conversation, given: Parameters) -> dict[str, ob
 
 
 async def _containing(connection: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
-    """Return the directory rows whose names contain `text`, and whether the scan was cut short.
+    """Return the rows whose names contain `text` in any case, and whether the scan was cut short.
 
     The scan stops when it has more than `RESOURCES_MAX` matches. It is cut short after
     `SEARCHED_PAGES_MAX` pages: later names are then found only if they start with `text`.
@@ -246,7 +246,7 @@ async def _containing(connection: Conversation, text: str, after: str) -> tuple[
     found: list[Any] = []
     for _ in range(SEARCHED_PAGES_MAX):
         rows = await connection.read(DIRECTORY, "list", "", after, LIST_MAX)
-        found += [row for row in rows if text in row[0]]
+        found += [row for row in rows if text.casefold() in row[0].casefold()]
         if len(rows) < LIST_MAX or len(found) > RESOURCES_MAX:
             return found, False
         after = rows[-1][0]
@@ -363,6 +363,7 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
     )
     if kind == "schedule":
         found["last_due"] = answer["fired_ms"] / 1000
+        found |= {key: answer[key] for key in ("paused", "requested", "last_run")}
     elif kind == "topic" and "retention" in answer:
         found |= _topic(answer, most)
     _note_owners(connection, [*found["holders"], *found["waiters"]])
@@ -418,6 +419,7 @@ async def _jobs(connection: Conversation, queue: int) -> dict[str, object]:
         "holders": jobs,
         "holding": status.running,
         "reasons": status.reasons,
+        "paused": status.paused,
         "oldest_ready_s": None if ready_s is None else ready_s + idle_s,
     }
 

@@ -24,6 +24,7 @@ import attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.applying.answers import carry, carry_error
 from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.applying.context_checks import check_note, check_work, pack_event
@@ -368,6 +369,20 @@ class MachineHarness:
     """Always `None`: to a state machine, a lease is a session like any other."""
     folkmoot_until = 0
     """Always 0: the harness applies each command by itself."""
+
+    folkmoot_level = PROGRAM_LEVEL
+    """The newest feature level."""
+
+    def folkmoot_override(self, *names: str) -> None:
+        """Do nothing: the harness's calls carry no arguments.
+
+        Args:
+            *names: The settings that an operator has just set.
+        """
+
+    def folkmoot_end_overrides(self) -> dict[str, Any]:
+        """Return the configuration that the machine was created with."""
+        return dict(self.config)
 
     def folkmoot_was_released(self, session: int) -> bool:
         """Return `False`: the harness treats the end of every session as the loss of a holder.

@@ -3,7 +3,8 @@
 A resource's codec record says how its values are encoded, but not which types the application
 expects. The application may fail to read a value of another type. Input is therefore converted to
 the type of the value that it replaces, or else to a type among the resource's other values. If that
-is impossible, the input is rejected.
+is impossible, the input is rejected. So is text that is also JSON, if no lasting value has a type
+to follow.
 """
 
 from __future__ import annotations
@@ -13,17 +14,21 @@ import contextlib
 import json
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain
 from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
 
 from folkmoot.api.stored_values import StoredCodec, choose_codec
-from folkmoot.cli.common.deep_json import is_json
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
 from folkmoot.primitives.values.encoding import UNSUPPORTED_VALUE
-from folkmoot.primitives.values.json_form import loads, stored_from_form, to_form
+from folkmoot.primitives.values.json_form import (
+    TooDeep,
+    is_deeper_than,
+    loads,
+    stored_from_form,
+    to_form,
+)
 from folkmoot.primitives.values.plain_values import unpack_value
 
 Codec = Literal["msgpack", "json", "bytes"]
@@ -34,7 +39,6 @@ SAMPLES = 8
 JSON_DEPTH_MAX = 100
 """The nesting limit for JSON. Python can parse deeper values than our recursive output can format.
 """
-_TOO_DEEP = f"the value is nested too deeply: the limit for JSON is {JSON_DEPTH_MAX} levels"
 
 
 @attrs.frozen
@@ -120,16 +124,41 @@ class TypedValues:
             )
         return _with_float_tags(value)
 
-    def encode(
-        self, typed: bytes, type_: Type | None, *, doubts_text: bool = True
-    ) -> tuple[bytes, str]:
-        """Return the bytes to store for VALUE, and a warning or ""."""
+    def encode(self, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
+        """Return the bytes to store for a message or a job, and a warning or "".
+
+        The sampled ones come and go, so they do not decide whether VALUE is text or JSON.
+        """
+        self._require_type(typed, type_)
+        return self.encode_entry(typed, type_)
+
+    def check_new_entry(self, typed: bytes, type_: Type | None) -> None:
+        """Raise UsageError if the stored values do not show whether VALUE is text or JSON.
+
+        Strings under other keys do not show that "false" is one, which a program takes for true.
+        """
+        if type_ or self.replaced:
+            return
+        if not self.known or (_is_truth(typed) and isinstance(self.parse(typed, None), str)):
+            self._require_type(typed, type_)
+
+    def _require_type(self, typed: bytes, type_: Type | None) -> None:
+        if type_ or self.codec == "bytes":
+            return
+        if (kind := "true or false" if _is_truth(typed) else _reads_like(typed)) != "strings":
+            raise UsageError(
+                f"the value could be a string or {_KINDS[kind].one}: pass --type text or "
+                "--type json"
+            )
+
+    def encode_entry(self, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
+        """Return the bytes that VALUE stands for among the stored values, and a warning or ""."""
         with encoding_errors():
             if type_ == "tagged":
                 return stored_from_form(_tagged(typed), self.codec), ""
             value = self.parse(typed, type_)
             data = StoredCodec(self.where, self.codec).encode(value)
-        doubt = self.doubt(typed, value) if doubts_text and not type_ else ""
+        doubt = "" if type_ else self.doubt(typed, value)
         return data, doubt or _form_warning(typed, value)
 
     @property
@@ -163,9 +192,8 @@ class TypedValues:
             return data
         if kinds <= {"strings"}:
             return _text(data)
-        if _is_deep_json(data):
-            raise UsageError(_TOO_DEEP)
-        value = self._like_one_of(kinds, self._with_bytes(_from_json(data)), data)
+        written = _NONE if _json_sample(data) is _NONE else _json(data)
+        value = self._like_one_of(kinds, self._with_bytes(written), data)
         if value is not _NONE:
             return value
         if "strings" in kinds or kinds == {"null"}:
@@ -198,9 +226,8 @@ class TypedValues:
 
     def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
         """Return the input as one of `kinds`, or `_NONE` if it fits none of them."""
-        truth = data.strip().lower()  # also accept Python's `True`, and the newline from `echo`
-        if "true or false" in kinds and truth in (b"true", b"false"):
-            return truth == b"true"
+        if "true or false" in kinds and _is_truth(data):
+            return data.strip().lower() == b"true"
         kind = "" if value is _NONE else _kind(value)
         if kind == "whole numbers" and kind not in kinds and "numbers" in kinds:
             with contextlib.suppress(OverflowError):
@@ -252,6 +279,7 @@ def encoding_errors() -> Iterator[None]:
 
 
 _NONE = object()
+_DEEP = object()
 
 
 def _from_msgpack(data: bytes) -> object:
@@ -262,39 +290,28 @@ def _from_msgpack(data: bytes) -> object:
 
 
 def _from_json(data: bytes) -> object:
-    try:
-        return _json(data)
-    except UsageError:
-        return _NONE
+    """Decode stored JSON, or return `_NONE` if it is invalid or nested too deeply."""
+    value = _lenient_json(data)
+    return _NONE if value is _DEEP else value
 
 
 def _json_sample(data: bytes) -> object:
-    """Decode a JSON sample, or return `_NONE` if it is invalid.
-
-    A value that is nested too deeply becomes an empty list or dict, so it still counts as JSON.
-    """
-    value = _from_json(data)
-    if value is _NONE and _is_deep_json(data):
+    """Like `_from_json`, but a value that is too deep still counts, as an empty list or dict."""
+    value = _lenient_json(data)
+    if value is _DEEP:
         return {} if data.lstrip().startswith(b"{") else []
     return value
 
 
-def _is_deep_json(data: bytes) -> bool:
+def _lenient_json(data: bytes) -> object:
+    """Decode JSON that other programs may have written, in which a key can repeat."""
     try:
-        return _is_too_deep(json.loads(data))
-    except (ValueError, RecursionError) as error:
-        return isinstance(error, RecursionError) and is_json(data)
-
-
-def _is_too_deep(value: object) -> bool:
-    level = [value]
-    for _ in range(JSON_DEPTH_MAX + 1):
-        containers = [one for one in level if isinstance(one, list | dict)]
-        if not containers:
-            return False
-        contents = (one.values() if isinstance(one, dict) else one for one in containers)
-        level = list(chain.from_iterable(contents))
-    return True
+        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
+    except RecursionError:
+        return _DEEP
+    except ValueError:
+        return _NONE
+    return _DEEP if is_deeper_than(value, JSON_DEPTH_MAX) else value
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -372,7 +389,7 @@ def _form_warning(typed: bytes, value: object) -> str:
 
 def _tagged(data: bytes) -> object:
     try:
-        return loads(data.decode("utf-8-sig"))
+        return loads(data)
     except ValueError as error:
         quoted = "with --tagged, a string needs quotes: '\"like this\"'"
         raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
@@ -407,6 +424,11 @@ def kind_name(value: object) -> str:
     return _KINDS[_kind(value)].one
 
 
+def _is_truth(data: bytes) -> bool:
+    """Return whether this is a boolean, also as Python spells it, or with `echo`'s newline."""
+    return data.strip().lower() in (b"true", b"false")
+
+
 def _reads_like(data: bytes) -> str:
     """Return the kind of value that `data` is in JSON, or "strings" if it is not valid JSON."""
     value = _json_sample(data)
@@ -431,16 +453,15 @@ def _int(data: bytes) -> int:
 
 def _json(data: bytes) -> object:
     try:
-        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
-    except RecursionError:
-        invalid = "the value is not valid JSON: check its brackets, or pass --type text"
-        raise UsageError(_TOO_DEEP if is_json(data) else invalid) from None
-    except ValueError as error:
+        return loads(data, JSON_DEPTH_MAX)
+    except TooDeep as error:
+        limit = f"the limit for JSON is {JSON_DEPTH_MAX} levels"
+        raise UsageError(f"{error}: {limit}. For a string, pass --type text") from None
+    except json.JSONDecodeError as error:
         quoted = "a string needs quotes in JSON: '\"like this\"'"
         raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
-    if _is_too_deep(value):
-        raise UsageError(_TOO_DEEP)
-    return value
+    except ValueError as error:
+        raise UsageError(f"the value is not valid JSON: {error}") from None
 
 
 _DECODERS: dict[Codec, Callable[[bytes], object]] = {"msgpack": _from_msgpack, "json": _from_json}

@@ -31,6 +31,7 @@ from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.tree import _checked as checked_path
 from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.primitives.maps._key_wait import Accepts, wait_for_key
+from folkmoot.primitives.maps.entry_listing import list_entries
 from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, send_all, write_entries
 from folkmoot.primitives.maps.map_machine import NOBODY, MapMachine
@@ -67,9 +68,18 @@ class StoredAsMap(Adapter):
             for entry in page:
                 yield entry
 
+    async def exported(self, *, is_live: bool) -> AsyncIterator[RawEntry]:
+        """Yield the entries at one revision. If `is_live`, that holds all of them in memory."""
+        if is_live:
+            for entry in await list_entries(self.resource, self.timeout_s):
+                yield entry
+        else:
+            async for entry in self.entries():
+                yield entry
+
     def watch(self, prefix: str, initial: bool) -> Watch[Any]:
         """Watch the stored keys."""
-        return self._map.watch(prefix=prefix or None, initial=initial)
+        return self._map.watch(prefix=prefix, initial=initial)
 
     def events(self, change: Any) -> list[Event]:
         """Describe a map's change."""
@@ -220,7 +230,7 @@ class MapAdapter(_Comparable):
 
     def watch_since(self, prefix: str, since: int) -> Watch[Any]:
         """Replay the map's history."""
-        return self._map.watch(prefix=prefix or None, since=since)
+        return self._map.watch(prefix=prefix, since=since)
 
     async def versioned(self, prefix: str) -> AsyncIterator[tuple[str, Entry[bytes]]]:
         """Read page by page."""
@@ -449,10 +459,10 @@ class TreeAdapter(StoredAsMap):
             raise KeyError(key)
         return found[0]
 
-    async def exported(self) -> AsyncIterator[RawEntry]:
-        """Yield the nodes, omitting any whose parent was created too late for this paged read."""
+    async def exported(self, *, is_live: bool) -> AsyncIterator[RawEntry]:
+        """Yield the nodes, omitting any whose parent `list_entries` has left out."""
         ancestors = _Ancestors()
-        async for entry in self.entries():
+        async for entry in super().exported(is_live=is_live):
             if ancestors.accept(entry.key):
                 yield entry
 

@@ -50,10 +50,11 @@ def outcome(
         "counter c add; counter c set 2; latch l set 2; latch l down; pub t m",
         "set m k v; del m k; queue put q a; resource delete q",
         "drain 1 --undo; leader transfer",
-        "access allow a x read; access deny a y read; access remove a x; access on; access off",
-        "access quota a --sessions 5; token issue a; token revoke a",
+        "access allow a x read; access deny a y --for-later; access remove a x",
+        "access on; access off",
+        "access quota a --sessions 5; token issue a --full-access; token revoke a",
         "keyring init keys; keyring rotate keys; certs init; certs issue client a",
-        "snapshot save backup; snapshot restore backup --embedded --data-dir data",
+        "snapshot save backup; snapshot restore backup --no-successor --embedded --data-dir data",
     ],
 )
 def test_a_change_is_applied_though_its_output_fails(outcome: Outcome, lines: str) -> None:

@@ -63,7 +63,7 @@ def test_a_restore_by_url_names_the_options_that_work(shared, tmp_path, capfd):
         cluster.counter("n").add(7)
         assert run(["--url", shared.url, "snapshot", "save", backup]) == 0
     shared.path.rename(tmp_path / "old")
-    restore = ["--url", shared.url, "snapshot", "restore", backup]
+    restore = ["--url", shared.url, "snapshot", "restore", "--no-successor", backup]
     assert run(restore) != 0
     advice = re.search(r"pass (--embedded .*')", capfd.readouterr().err)[1]
     assert run([*restore, *shlex.split(advice)]) == 0
@@ -170,7 +170,7 @@ def test_a_key_is_rotated_by_the_documented_steps_and_not_by_inspecting(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
     old = json.loads(cli("keyring init keys --json").out)["key"]
-    cli("set m k 1", url=shared.url)
+    cli("set m k 1 --type text", url=shared.url)
     shutil.copy("keys", "rotated")
     new = json.loads(cli("keyring rotate rotated --json").out)["key"]
     with monkeypatch.context() as patch:

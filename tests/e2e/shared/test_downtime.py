@@ -91,7 +91,7 @@ def test_a_restored_directory_counts_only_its_own_downtime(directory, monkeypatc
     directory.start_durations()
     cli("snapshot save backup.fm --data data")
     directory.path.rename("old")
-    cli("snapshot restore backup.fm --embedded --data-dir data")
+    cli("snapshot restore backup.fm --no-successor --embedded --data-dir data")
     assert directory.running(after=2 * HOUR) >= ALL - {"leased"}
     assert directory.running(after=HOUR) == set()
 
@@ -203,7 +203,7 @@ def test_counting_cannot_be_turned_off(monkeypatch):
 
 @pytest.mark.slow
 def test_a_ttl_ends_between_two_commands(shared):
-    assert shared.cli("set", "sent", "alert", "1", "--ttl", "2")[0] == 0
+    assert shared.cli("set", "sent", "alert", "yes", "--ttl", "2")[0] == 0
     time.sleep(2)
     assert shared.cli("keys", "sent") == (0, "folkmoot: there is no map 'sent'\n")
 
