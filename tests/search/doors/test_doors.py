@@ -30,7 +30,8 @@ def test_every_way_in_gives_the_same_answers(doors, first):
 
 def test_a_planted_bug_is_found_and_shrunk(doors, monkeypatch):
     async def set_without_ttl(self, key, data, flags):
-        return await self._map.set(key, data, if_version=flags.if_version)
+        condition = {} if flags.if_version is None else {"if_version": flags.if_version}
+        return await self._map.set(key, data, **condition)
 
     monkeypatch.setattr(StoredAsMap, "set", set_without_ttl)
     search = Search(generate, doors.run, range(50), stops_early=True)

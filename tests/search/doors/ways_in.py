@@ -119,7 +119,7 @@ class Library:
             return _known_error(error.code, error)
 
     def set(self, target, key, value, **options):
-        return self._call(target, "set", *key, value, **options)
+        return self._call(target, "set", *key, value, **_given(**options))
 
     def get(self, target, key):
         entry = self._call(target, "entry", *key)

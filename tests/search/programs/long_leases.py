@@ -66,7 +66,8 @@ async def _use(turn, name, grant, part):
         async with turn.cluster.transaction(timeout=turn.timeout()) as transaction:
             transaction.do(grant.release)
             marks = turn.cluster.map("released")
-            transaction.do(marks.set, mark, 1, if_version=turn.random.choice((None, None, 1)))
+            condition = turn.random.choice(({}, {}, {"if_version": 1}))
+            transaction.do(marks.set, mark, 1, **condition)
     if grant.held:
         world.follow_up(partial(_demand_no_commit, turn, mark))
         await turn.work()
