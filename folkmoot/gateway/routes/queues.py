@@ -6,10 +6,10 @@ from typing import Annotated, Any
 from fastapi import Query
 from typing_extensions import TypedDict
 
-from folkmoot.core.types import DURATION_MAX_S
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.leases import Options, acquire
 from folkmoot.gateway.schemas import (
+    DURATION_MAX_S,
     Codec,
     Delay,
     Fence,

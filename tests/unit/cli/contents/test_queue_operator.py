@@ -44,7 +44,8 @@ def test_every_view_mentions_the_job(shell, hung, monkeypatch):
     [("--fail", ("pack", 2)), ("--requeue", ("pack", 1)), ("--bury", ("ship", 1))],
 )
 def test_revoke(shell, hung, application, flag, following):
-    assert shell(f"queue revoke q {hung.id} {flag} --reason hangs") == ""
+    reason = "" if flag == "--requeue" else "--reason hangs"
+    assert shell(f"queue revoke q {hung.id} {flag} {reason}") == ""
     assert hung.lost.wait(30)
     assert "not running" in shell(f"queue revoke q {hung.id} {flag}", code=1)
     assert ("hangs" in shell("queue dead q")) == (flag == "--bury")
