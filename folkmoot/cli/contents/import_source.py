@@ -12,7 +12,7 @@ from typing import IO, Any, cast
 
 from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.core.errors import UsageError
-from folkmoot.core.util.text import encoding_of
+from folkmoot.core.text import encoding_of
 from folkmoot.primitives.values.json_form import DECODER
 
 CHUNK_BYTES = 1 << 16

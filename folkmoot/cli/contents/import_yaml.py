@@ -84,8 +84,7 @@ def _check_sizes(text: str, limit: ValueLimit) -> None:
 
     This uses libyaml, which is 20 times as fast as `_Loader`, but explains errors less well.
     """
-    depth = size_bytes = line = 0
-    value_depth = 1
+    depth, value_depth, size_bytes, first = 0, 1, 0, None
     with suppress(yaml.YAMLError):
         for event in yaml.parse(text, yaml.CBaseLoader):
             if isinstance(event, yaml.CollectionEndEvent):
@@ -95,11 +94,11 @@ def _check_sizes(text: str, limit: ValueLimit) -> None:
                 is_split = limit.splits_lists and isinstance(event, yaml.SequenceStartEvent)
                 value_depth = 2 if is_split else 1
             if depth <= value_depth:
-                size_bytes, line = 0, event.start_mark.line + 1
+                size_bytes, first = 0, event
             depth += isinstance(event, yaml.CollectionStartEvent)
             size_bytes += _least_bytes(getattr(event, "value", ""))
             if limit.is_exceeded(size_bytes):
-                raise LineError(line, limit.problem)
+                raise _error(first, limit.problem)
             if depth > sys.getrecursionlimit():
                 return
 

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from folkmoot.core.errors import FolkmootError, UsageError
-from folkmoot.core.util.text import decode_text
+from folkmoot.core.text import decode_text
 from folkmoot.primitives.values.encoding import CodecName, Values
 
 RAW = "$raw"

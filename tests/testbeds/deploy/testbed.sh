@@ -100,7 +100,7 @@ prepare_wheels() { # SOURCE
     rm -rf "$T/wheels"
     python3 -m pip wheel --quiet --no-deps --wheel-dir "$T/wheels" "$1"
     python3 -m pip download --quiet --python-version 3.13 --only-binary :all: --dest "$T/wheels" \
-        "$(echo "$T"/wheels/folkmoot-*.whl)[fast,formats,gateway]" hatchling
+        "$(echo "$T"/wheels/folkmoot-*.whl)[fast,gateway]" hatchling
     rm "$T"/wheels/folkmoot-*.whl
 }
 

@@ -1,4 +1,7 @@
-"""Turns the bytes of a user's file or request into text."""
+"""Turns the bytes of a user's file or request into text.
+
+Pure: no I/O, no clock, no randomness.
+"""
 
 from __future__ import annotations
 
