@@ -8,7 +8,7 @@ import re
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
-from folkmoot.core.text import decode_text
+from folkmoot.transport.text import decode_text
 
 _TOKEN = re.compile(r"[\w.@-]+:[!-~]+", re.ASCII)
 _FILE_BYTES_MAX = 4096

@@ -12,8 +12,8 @@ from typing import IO, Any, cast
 
 from folkmoot.cli.contents.import_limit import ValueLimit
 from folkmoot.core.errors import UsageError
-from folkmoot.core.text import encoding_of
 from folkmoot.primitives.values.json_form import DECODER
+from folkmoot.transport.text import encoding_of
 
 CHUNK_BYTES = 1 << 16
 SIZE_MAX = 64 << 20

@@ -22,8 +22,8 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from folkmoot.core.errors import FolkmootError, UsageError
-from folkmoot.core.text import decode_text
 from folkmoot.primitives.values.encoding import CodecName, Values
+from folkmoot.transport.text import decode_text
 
 RAW = "$raw"
 _EXACT_INT_MAX = (1 << 53) - 1
