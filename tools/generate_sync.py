@@ -62,6 +62,7 @@ SYNC_NAMES = {
     "special_cases": [
         "DoubleBarrierBase",
         "acquire_lock",
+        "get_or_compute",
         "hold_lock",
         "modify_key",
         "schedule_worker",
@@ -103,6 +104,7 @@ BY_HAND = {
     "Held.release": "release_through(self, grant)",
     "Lock.acquire": "acquire_lock(self, ...)",
     "Lock.hold": "hold_lock(self, ...)",
+    "Map.get_or_compute": "get_or_compute(self, ...)",
     "Map.modify": "modify_key(self, ...)",
     "Queue.worker": "Worker(self, function, (concurrency, ttl, grace))",
     "Schedule.worker": "schedule_worker(self, ...)",
@@ -130,6 +132,7 @@ DIRECT = {
     **dict.fromkeys(["Map.set", "Map.create", "Value.set", "Set.add"], "lease is None"),
     **dict.fromkeys(["Map.delete", "Map.touch", "Map.replace"], "if_value is _UNSET"),
     "Value.delete": "if_value is _UNSET",
+    "RateLimiter.acquire_nowait": "self._counterpart._takes_at_once",
     **dict.fromkeys(
         [
             *(f"Map.{name}" for name in ("get", "entry", "contains", "size", "pop", "get_and_set")),
@@ -137,6 +140,7 @@ DIRECT = {
             *(f"Counter.{name}" for name in ("get", "add", "get_and_add", "set")),
             *("Counter.compare_and_set", "CounterMap.add", "Queue.put", "Topic.publish"),
             *("Set.discard", "Set.contains", "Set.size"),
+            "RateLimiter.allowance",
         ],
         "",
     ),
@@ -147,8 +151,6 @@ QUEUED = {
     *("revoke_lease", "resign", "evict", "break_lock"),
 }
 """The methods that a finalizer may call in the event loop's thread, where they cannot wait."""
-WARNING = {"Map.touch", "Set.touch", "MultiMap.touch", "Schedule.run"}
-"""The methods that may log a warning from the event loop, which needs their caller's line."""
 AS_DICT = '''
     def as_dict(self) -> MapDict[V]:
         """Return a `MutableMapping` that reads and writes this map."""
@@ -221,7 +223,6 @@ class Writer:
             "tzinfo": "datetime",
             **HOMES,
             "instead": "folkmoot.core.diagnostics.usage_hints",
-            "record_caller_line": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
         self.typing = {"Any", "Generic", "TypeVar", "Unpack", "overload", "ParamSpec"}
@@ -235,6 +236,7 @@ class Writer:
             '"""',
             "",
             "# ruff: noqa: A002 - argument names are checked in the asynchronous classes",
+            "# ruff: noqa: SLF001 - each class stands for its asynchronous counterpart",
             "",
             "from __future__ import annotations",
             "",
@@ -326,8 +328,6 @@ class Writer:
         lines.append(_indented(_docstring(node, 8)))
         body = BY_HAND.get(f"{owner}.{node.name}")
         if body is None:
-            if f"{owner}.{node.name}" in WARNING:
-                lines.append("    record_caller_line()")
             if node.name in QUEUED:
                 lines += self.queued(owner, node, returned)
             lines.append("    " + self.body(owner, node, returned))

@@ -5,19 +5,21 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
-from folkmoot.core.types import Duration
-from folkmoot.primitives.base.options import Fence, Timestamp
+from folkmoot.core.client.deadline import LAST_ANSWER_S
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.options import Fence, Timestamp, time_to_live
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.maps.map import Deletion, Map
-from folkmoot.primitives.messaging.schedule import Schedule
+from folkmoot.primitives.messaging.schedule import Schedule, ScheduleSlot
 from folkmoot.sync.grants.classes import Firing, Grant
 from folkmoot.sync.grants.context_managers import Guarded
-from folkmoot.sync.grants.functions import call_here
+from folkmoot.sync.grants.functions import call_here, finished_answer
 from folkmoot.sync.grants.obtaining import LockRequest, obtain
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
@@ -26,6 +28,7 @@ from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import run_later
 
 V = TypeVar("V")
+_ABSENT = object()
 
 
 def acquire_lock(
@@ -83,6 +86,27 @@ def modify_key(
     return proxy._run(lambda: modify(key, compute, *options, timeout=timeout))
 
 
+def get_or_compute(
+    proxy: Proxy[Map[V]],
+    key: str,
+    function: Callable[[], Any],
+    *,
+    ttl: Duration | None,
+    timeout: Duration | None,
+) -> V:
+    """Implement `Map.get_or_compute()`. The function runs in the calling thread."""
+    # A hit needs only the read, which can bypass the event loop.
+    if callable(function):
+        time_to_live(ttl, None)
+        read_s = None if timeout is None else max(seconds(timeout), LAST_ANSWER_S)
+        found = proxy._run_method(lambda target: target.get(key, _ABSENT, timeout=read_s))
+        if found is not _ABSENT:
+            return cast("V", found)
+    compute = partial(call_here(lambda _: finished_answer(function, function())), None)
+    implementation = proxy._async._get_or_compute
+    return proxy._run(lambda: implementation(key, function, compute, ttl, timeout=timeout))
+
+
 def schedule_worker(
     schedule: Proxy[Schedule],
     function: Callable[[Firing], object],
@@ -93,8 +117,10 @@ def schedule_worker(
     grace: Duration | None,
 ) -> Worker:
     """Implement `Schedule.worker()`, whose concurrency is always 1."""
-    slots = schedule._async._slots(function, catch_up, overlap)
-    return Worker(schedule, function, (1, ttl, grace), slots, Firing)
+    job = schedule._async._job(function)
+    slots = partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
+    job.begin(worker := Worker(schedule, function, (1, ttl, grace), slots, Firing))
+    return worker
 
 
 class DoubleBarrierBase(Proxy[DoubleBarrier]):

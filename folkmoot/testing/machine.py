@@ -22,10 +22,9 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.diagnostics.unapplied import report_unapplied
-from folkmoot.core.diagnostics.usage_hints import caller_line
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.applying.answers import carry, carry_error
 from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.applying.context_checks import check_note, check_work, pack_event
@@ -368,6 +367,22 @@ class MachineHarness:
 
     folkmoot_attempt: int | None = None
     """Always `None`: to a state machine, a lease is a session like any other."""
+    folkmoot_until = 0
+    """Always 0: the harness applies each command by itself."""
+
+    folkmoot_level = PROGRAM_LEVEL
+    """The newest feature level."""
+
+    def folkmoot_override(self, *names: str) -> None:
+        """Do nothing: the harness's calls carry no arguments.
+
+        Args:
+            *names: The settings that an operator has just set.
+        """
+
+    def folkmoot_end_overrides(self) -> dict[str, Any]:
+        """Return the configuration that the machine was created with."""
+        return dict(self.config)
 
     def folkmoot_was_released(self, session: int) -> bool:
         """Return `False`: the harness treats the end of every session as the loss of a holder.
@@ -598,7 +613,7 @@ def check_machine(
         AssertionError: The machine violated its contract.
     """
     history = _History(twins(kind, config, previous), operations, Random(seed))
-    _warn_of_ignored_hooks(kind)
+    _check_hooks(kind)
     digest = history.run(steps, seed)
     never = sorted(name for name, fits in history.fitted.items() if not fits)
     assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
@@ -612,13 +627,16 @@ def check_machine(
     return digest
 
 
-def _warn_of_ignored_hooks(kind: type[Machine]) -> None:
+def _check_hooks(kind: type[Machine]) -> None:
     for name, hook in kind.folkmoot_shadowed.items():
         if name not in kind.commands and name not in kind.queries:
             form = f"@property def {name}(self)"
             if not isinstance(hook, property):
                 form = f"def {name}({', '.join(inspect.signature(hook).parameters)})"
-            report_unapplied("hook", caller_line(), kind.__name__, name, form)
+            raise AssertionError(
+                f"servers ignore {kind.__name__}.{name}, because it does not have the form of that "
+                f"hook: define it as `{form}`, or rename it if it is unrelated"
+            )
 
 
 @attrs.define

@@ -14,6 +14,7 @@ from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.leases import named_lease
 from folkmoot.gateway.problems import Problem, grant_lost, invalid, problem_of
+from folkmoot.gateway.routes.limiters import permits_of
 from folkmoot.gateway.routes.topics import AGE_MAX_S, open_topic
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
@@ -37,13 +38,21 @@ class _Named(BaseModel, extra="forbid", strict=True):
     name: Annotated[str, Field(min_length=1)]
 
 
+class _Versioned(_Named):
+    # Null is refused, because it may come from a failed look-up.
+    if_version: Version = Field(default_factory=int)
+
+    def conditions(self) -> dict[str, Any]:
+        """Return the conditions that the request has, as arguments for the write."""
+        return {"if_version": self.if_version} if "if_version" in self.model_fields_set else {}
+
+
 class _WithValue(_Named):
     value: Any
     codec: CodecName | None = None
 
 
-class _Deletion(_Named):
-    if_version: Version | None = None
+class _Deletion(_Versioned):
     if_value: Any = None
     codec: CodecName | None = None
 
@@ -52,17 +61,16 @@ class _Deletion(_Named):
         given = (
             {"if_value": from_json(self.if_value)} if "if_value" in self.model_fields_set else {}
         )
-        return {"if_version": self.if_version, **given}
+        return super().conditions() | given
 
 
-class MapSet(_WithValue):
+class MapSet(_Versioned, _WithValue):
     """Set a key. The result is its version."""
 
     op: Literal["map.set"]
     key: str
     ttl: Seconds | None = None
     lease: LeaseId | None = None
-    if_version: Version | None = None
 
 
 class MapDelete(_Deletion):
@@ -87,13 +95,12 @@ class MapCheck(_Named):
     if_version: Version
 
 
-class ValueSet(_WithValue):
+class ValueSet(_Versioned, _WithValue):
     """Set a value. The result is its version."""
 
     op: Literal["value.set"]
     ttl: Seconds | None = None
     lease: LeaseId | None = None
-    if_version: Version | None = None
 
 
 class ValueDelete(_Deletion):
@@ -131,6 +138,20 @@ class QueuePut(_WithValue):
     priority: int = 0
     delay: Annotated[float, Field(ge=-DURATION_MAX_S, le=DURATION_MAX_S)] = 0
     key: str = ""
+    unique: Annotated[str, Field(min_length=1)] | None = None
+    expires: Annotated[float, Field(gt=0, le=DURATION_MAX_S)] | None = None
+
+
+class LimiterAcquire(_Named):
+    """Take permits that are available now. The result is as for `rate-limiters/NAME/acquire`."""
+
+    op: Literal["rate_limiter.acquire"]
+    rate: Annotated[float, Field(gt=0, le=1 << 30)]
+    per: Seconds | None = None
+    burst: int | None = None
+    window: Literal["day", "month"] | Seconds | None = None
+    timezone: Annotated[str, Field(max_length=64)] | None = None
+    count: int = 1
 
 
 class QueueAck(BaseModel, extra="forbid", strict=True):
@@ -151,6 +172,7 @@ Write = (
     | CounterSet
     | TopicPublish
     | QueuePut
+    | LimiterAcquire
 )
 Operations = Annotated[
     list[Annotated[Write | QueueAck, Field(discriminator="op")]],
@@ -170,8 +192,8 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
 
     Deleting a missing key or value is rejected with 409 `not_done`.
 
-    Maps, values, counters, topics and queues can take part, and `queue.ack` acknowledges an item by
-    its grant's `id`.
+    Maps, values, counters, topics, queues and rate limiters can take part, and `queue.ack`
+    acknowledges an item by its grant's `id`.
     """
     tasks = await _acknowledged_tasks(call, body)
     methods = [
@@ -184,11 +206,15 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
             if fence is not None:
                 transaction.require(parse_fence(fence))
             outcomes += map(transaction.do, methods)
-    except (folkmoot.CommandError, folkmoot.LeaseLost) as error:
+    except (folkmoot.CommandError, folkmoot.LeaseLost, folkmoot.RateLimited) as error:
         raise _rejection(error, body, outcomes) from None
     for task in tasks.values():
         task.finished()
-    return {"results": [call.to_json(outcome.value) for outcome in outcomes]}
+    return {"results": [_result(call, outcome.value) for outcome in outcomes]}
+
+
+def _result(call: Call, value: object) -> object:
+    return permits_of(value) if isinstance(value, folkmoot.Allowance) else call.to_json(value)
 
 
 async def _acknowledged_tasks(call: Call, operations: Operations) -> dict[str, DetachedTask]:
@@ -207,18 +233,18 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
     name, codec = write.name, getattr(write, "codec", None)
     value = from_json(getattr(write, "value", None))
     match write:
-        case MapSet(key=key, ttl=ttl, if_version=version):
+        case MapSet(key=key, ttl=ttl):
             set_key = cluster.map(name, codec=codec).set
-            return partial(set_key, key, value, ttl=ttl, if_version=version, lease=lease)
+            return partial(set_key, key, value, ttl=ttl, lease=lease, **write.conditions())
         case MapDelete():
             return partial(cluster.map(name, codec=codec).delete, write.key, **write.conditions())
         case MapDeleteMany():
             return partial(cluster.map(name).delete_many, write.keys)
         case MapCheck():
             return partial(cluster.map(name).check, write.key, if_version=write.if_version)
-        case ValueSet(ttl=ttl, if_version=version):
+        case ValueSet(ttl=ttl):
             set_value = cluster.value(name, codec=codec).set
-            return partial(set_value, value, ttl=ttl, if_version=version, lease=lease)
+            return partial(set_value, value, ttl=ttl, lease=lease, **write.conditions())
         case ValueDelete():
             return partial(cluster.value(name, codec=codec).delete, **write.conditions())
         case CounterAdd():
@@ -228,8 +254,12 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
         case TopicPublish():
             topic = open_topic(call, name, codec, write.age, write.remove_idle)
             return partial(topic.publish, value)
+        case LimiterAcquire():
+            limit = write.model_dump(exclude={"op", "count"})
+            return partial(cluster.rate_limiter(**limit).acquire_nowait, write.count)
         case QueuePut():
             put = cluster.queue(name, codec=codec).put
+            put = partial(put, unique=write.unique, expires=write.expires)
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)
 
 

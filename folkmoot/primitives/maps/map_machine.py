@@ -13,6 +13,7 @@ Most commands return their revision, which is the index of their own log entry. 
     expiry      touch, folkmoot_touch_if
     remove      delete, folkmoot_delete_if, folkmoot_delete_many, pop, delete_prefix, clear
     condition   check
+    compute     see `computing_machine.py`
     watch       subscribe, unsubscribe
     queries     get, entry, get_many, contains, size, page, describe,
                 folkmoot_entry_page, folkmoot_ttls, folkmoot_entries
@@ -20,6 +21,8 @@ Most commands return their revision, which is the index of their own log entry. 
 An event goes to each session that subscribed to the key, including the session that changed it:
 
     set       [key, value, old value or nil]
+              [key, value, until, old value or nil]   in a transaction whose later commands, up to
+                                                      the index `until`, may change the key again
     removed   [key, old value]
     expired   [key, old value]
     left      [key, old value]   the owning session has ended
@@ -91,7 +94,8 @@ from folkmoot.primitives.maps._map_compaction import (
     owner_in,
     trimmed,
 )
-from folkmoot.primitives.maps.history_machine import HISTORY_TYPES, HistoryMachine
+from folkmoot.primitives.maps.computing_machine import ComputingMachine
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from folkmoot.primitives.watching.subscription_table import MISSED
 
 KEEP = -1
@@ -167,6 +171,12 @@ def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
     return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
 
 
+def _until(context: Context) -> tuple[int, ...]:
+    """Return the optional field `until` of a "set" event."""
+    until = context.folkmoot_until
+    return (until,) if until > context.index else ()
+
+
 def _uninterned(key: str) -> str:
     """Return a copy of a key that is not interned.
 
@@ -176,7 +186,7 @@ def _uninterned(key: str) -> str:
     return (key + " ")[:-1]
 
 
-class MapMachine(HistoryMachine):
+class MapMachine(ComputingMachine):
     """A map from keys to versioned values, with optional expiries and owners.
 
     - `_keys`, `_values` and `_versions` hold the same keys.
@@ -473,6 +483,8 @@ class MapMachine(HistoryMachine):
         """Remove a key. Returns the revision, or None if the key is absent."""
         if if_version != ANY:
             self._check_version(context, key, if_version)
+        if self._folkmoot_computing:
+            self._folkmoot_interrupt(context, [key])
         if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
             return None
         context.accept()
@@ -496,6 +508,7 @@ class MapMachine(HistoryMachine):
         present = [key for key in dict.fromkeys(keys) if self.contains(context, key)]
         # Accept even if no key exists: a command that is not accepted aborts its transaction.
         context.accept()
+        self._folkmoot_interrupt(context, dict.fromkeys(keys))
         context.worked(len(keys) - len(present))
         self._remove_many(context, present, "removed")
         context.folkmoot_note_deletion("delete_many", len(present))
@@ -505,6 +518,8 @@ class MapMachine(HistoryMachine):
     @frees
     def pop(self, context: Context, key: str) -> tuple[int, bytes | None]:
         """Remove a key. Returns (revision, its value), or (revision, None) if it is absent."""
+        if self._folkmoot_computing:
+            self._folkmoot_interrupt(context, [key])
         value = self._values.get(key)
         if self._uses_wall and self._is_expired(context, key):
             value = None
@@ -517,6 +532,7 @@ class MapMachine(HistoryMachine):
     @frees
     def delete_prefix(self, context: Context, prefix: str) -> tuple[int, int]:
         """Remove keys with a prefix, CLEAR_KEYS_MAX at most. Returns (revision, how many)."""
+        self._folkmoot_interrupt_all(context, prefix)
         walk = takewhile(lambda key: key.startswith(prefix), self._keys.walk(prefix))
         keys = list(islice(walk, CLEAR_KEYS_MAX))
         if keys:
@@ -530,6 +546,7 @@ class MapMachine(HistoryMachine):
     def clear(self, context: Context) -> int:
         """Remove all keys. Returns the revision."""
         context.accept()
+        self._folkmoot_interrupt_all(context, "")
         removed, self._values = self._values, {}
         ordered, self._keys = self._keys, SortedKeys[str]()
         self._owners, self._owned, self._size_bytes = {}, {}, 0
@@ -666,7 +683,7 @@ class MapMachine(HistoryMachine):
 
     def session_ended(self, context: Context, session: int) -> None:
         """Remove an ended session's subscriptions and the keys that it owned."""
-        self.cut_subscriptions(context, session)
+        super().session_ended(context, session)
         owned = self._owned.get(session)
         if owned:
             self._remove_many(context, sorted(owned), "left")
@@ -712,7 +729,11 @@ class MapMachine(HistoryMachine):
             ],
             self._subscriptions.snapshot(),
             sorted(self._owners.items()),
-            *([self.remainder()] if self.folkmoot_is_configured else []),
+            *(
+                [self.remainder()]
+                if self.folkmoot_is_configured or self._folkmoot_computing
+                else []
+            ),
         ]
 
     def restore_item(
@@ -789,6 +810,8 @@ class MapMachine(HistoryMachine):
         if before is None:
             self._keys.add(key)
             self._size_bytes += len(key) + len(value)
+            if self._folkmoot_computing:
+                self._folkmoot_interrupt(context, [key])
             if type(self._values) is dict and len(self._values) >= PLAIN_MAX:
                 self._folkmoot_shard()
         else:
@@ -803,7 +826,7 @@ class MapMachine(HistoryMachine):
         if self._subscriptions:
             sessions = self._subscriptions.matching(key)
             if sessions:
-                context.publish(sessions, "set", [key, value, before])
+                context.publish(sessions, "set", [key, value, *_until(context), before])
         # This is `_folkmoot_record`, inlined to save a call on every write.
         if (history := self._folkmoot_history) is not None:
             run = context.index, context.time, "set", ((key, value, before),)
@@ -826,6 +849,7 @@ class MapMachine(HistoryMachine):
             else:
                 context.supersede(versions[key])
         context.supersede_all((), parts)
+        self._folkmoot_interrupt(context, values)
         stored.update(values)
         versions.update(zip(values, repeat(context.index)))
         ordinals.update(zip(values, range(len(values)), strict=True))
@@ -836,12 +860,15 @@ class MapMachine(HistoryMachine):
         if not subscriptions and self._folkmoot_history is None:
             return
         payloads = list(zip(values, values.values(), before, strict=True))
+        events: Sequence[Any] = payloads
+        if until := _until(context):
+            events = [(key, value, *until, old) for key, value, old in payloads]
         if old_bytes > CLEAR_BYTES_MAX or not subscriptions.are_alike(values):
-            for payload in payloads:
+            for payload in events:
                 if sessions := subscriptions.matching(payload[0]):
                     context.publish(sessions, "set", [*payload])
         elif sessions := subscriptions.matching(payloads[0][0]):
-            context.folkmoot_publish_all(sessions, "set", payloads)
+            context.folkmoot_publish_all(sessions, "set", events)
         self._folkmoot_record_sets(context, payloads, sum(map(len, values)) + new_bytes + old_bytes)
 
     def _folkmoot_shard(self) -> None:

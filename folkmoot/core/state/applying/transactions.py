@@ -42,9 +42,11 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, REQUIRE
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.state.applying.answers import BadAnswer, carry, carry_error
 from folkmoot.core.state.applying.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
+from folkmoot.core.state.resources.arguments import Config, carried_by
 from folkmoot.core.state.resources.directory import REFUSALS
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.resources.resource_types import UnknownType
@@ -63,6 +65,8 @@ EVENTS_MAX = 100_000
 
 The work budget can defer ordinary commands, but it cannot interrupt a transaction.
 """
+WHOLE_WAITS_LEVEL = 9
+"""The feature level from which waiters see only a transaction's result (`folkmoot_until`)."""
 PART = 100
 """The work charged for each command's dry run, which may examine a thousand keys."""
 
@@ -86,6 +90,7 @@ class _TrialContext:
     """The read-only context of a command's dry run, which ends at `accept`."""
 
     folkmoot_provisional = None
+    folkmoot_until = 0
 
     def __init__(self, entry: EntryContext) -> None:
         self.index = self.time = self.session = 0
@@ -113,6 +118,10 @@ class _TrialContext:
     @property
     def version(self) -> int:
         return self._entry.version
+
+    @property
+    def folkmoot_level(self) -> int:
+        return self._entry.folkmoot_level
 
     @property
     def epoch(self) -> int:
@@ -169,6 +178,8 @@ class Plan:
     """The names of the resources that the transaction will open for the session."""
     codecs: dict[str, str] = attrs.field(factory=dict)
     """The value that `Resource.codec` will have after the transaction, by resource name."""
+    arguments: dict[str, Config] = attrs.field(factory=dict)
+    """The arguments that the latest command for each resource carried, by resource name."""
     events: int = 0
     """The estimated number of events that the transaction will publish."""
 
@@ -189,7 +200,9 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
             return None
         reference, name, args = operation
         resource = session.opened.get(reference)
-        if resource is None or resource in found or resource.is_placeholder:
+        if resource is None or resource in found:
+            return None
+        if resource.is_placeholder or resource.is_contested:
             return None
         command = resource.commands.get(name)
         if command is None or tuple(map(type, args)) not in command.plain:
@@ -221,9 +234,13 @@ class TransactionDryRun:
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
+        if type(operation[0]) is list or resource.name not in plan.arguments:
+            plan.arguments[resource.name] = carried_by(operation, resource, plan.session.id)
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._run_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
+        if given := plan.arguments[resource.name]:
+            self._directory.arguments.bind(context, resource, given, name)
         self._trial.index = context.index + 1 + position
         self._trial.act_as_in(plan.session, operation)
         try:
@@ -268,8 +285,12 @@ class TransactionDryRun:
         context.time = self._context.time
         for at in positions:
             context.act_as_in(plan.session, plan.operations[at])
-            context.index, context.is_accepted = self._context.index + 1 + at, False
-            draft.call(context, *plan.operations[at][1:3])
+            context.index, (name, args) = self._context.index + 1 + at, plan.operations[at][1:3]
+            if at == position and (given := plan.arguments[resource.name]):
+                context.is_accepted = True  # a change of settings may have effects
+                self._directory.arguments.bind_draft(self._context, context, draft, given, name)
+            context.is_accepted = False
+            draft.call(context, name, args)
         self._trial.work += context.work
         return context.is_accepted
 
@@ -364,13 +385,20 @@ class TransactionRunner(TransactionDryRun):
         """Apply the commands, all of which have passed their dry run."""
         context, answers = self._context, Answers([None])
         done: dict[Resource, str] = {}
+        untils = {} if plain else self._untils(operations)
         for position, operation in enumerate(operations):
             context.move_to(context.index + 1)
+            context.folkmoot_until = untils.get(position, 0)
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
                 if resource is None or (
-                    plain is None and (resource.is_placeholder or acts_for_lease(operation))
+                    plain is None
+                    and (
+                        resource.is_placeholder
+                        or resource.is_contested
+                        or acts_for_lease(operation)
+                    )
                 ):
                     value, size_bytes = self._apply(session, operation)
                 else:
@@ -394,7 +422,21 @@ class TransactionRunner(TransactionDryRun):
             answers.size_bytes += size_bytes
             if reference != DIRECTORY:
                 done[context.resource] = name
+        context.folkmoot_until = 0
         return answers
+
+    def _untils(self, operations: Sequence[list[Any]]) -> dict[int, int]:
+        """Return `Context.folkmoot_until`, by position, for the commands that share a resource."""
+        if level_of(self._context.levels, PROGRAM) < WHOLE_WAITS_LEVEL:
+            return {}
+        positions: dict[str, list[int]] = {}
+        for position, (reference, *_) in enumerate(operations):
+            if type(reference) is list:
+                positions.setdefault(reference[0], []).append(position)
+            elif (resource := self._directory.resources.get(reference)) is not None:
+                positions.setdefault(resource.name, []).append(position)
+        first = self._context.index + 1
+        return {at: first + one[-1] for one in positions.values() if len(one) > 1 for at in one}
 
     def _try_plain(self, commands: list[_Plain]) -> tuple[int, CommandError] | None:
         """The fast path of `_try_all`, for commands that need no `Plan`."""

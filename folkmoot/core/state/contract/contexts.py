@@ -6,7 +6,7 @@ Pure: no I/O, no clock, no randomness. Servers and `MachineHarness` each impleme
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 
 class QueryContext(Protocol):
@@ -73,6 +73,30 @@ class Context(QueryContext, Protocol):
         a caller that gives up cannot withdraw a grant on which another call relies. 0 means that
         the command is unconditional.
         """
+        ...
+
+    @property
+    def folkmoot_until(self) -> int:
+        """0, unless the command's transaction uses this resource more than once. It is then the
+        index of the last of those commands. Internal to built-in machines.
+        """
+        ...
+
+    @property
+    def folkmoot_level(self) -> int:
+        """The active feature level. Internal to built-in machines."""
+        ...
+
+    def folkmoot_override(self, *names: str) -> None:
+        """Keep arguments from changing the present settings. Internal to built-in machines.
+
+        Args:
+            *names: The settings that an operator has just set.
+        """
+        ...
+
+    def folkmoot_end_overrides(self) -> dict[str, Any]:
+        """Undo `folkmoot_override()`, and return the arguments. Internal to built-in machines."""
         ...
 
     def folkmoot_was_released(self, session: int) -> bool:
