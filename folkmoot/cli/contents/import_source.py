@@ -7,7 +7,7 @@ import gzip
 import json
 import re
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import IO, Any, cast
 
 from folkmoot.cli.contents.import_limit import ValueLimit
@@ -33,6 +33,11 @@ _OTHER_COMPRESSION = {
     b"(\xb5/\xfd": "zstd",
     b"BZh91AY&SY": "bzip2",
 }
+PASTED = {
+    "\xa0": "replace the no-break space (U+00A0) on this or the previous line with a space",
+    "```": "remove the Markdown fence",
+}
+"""The traces of text that was copied from a page, and their remedies."""
 
 Notify = Callable[[str], None]
 Member = tuple[int, str, Any]
@@ -44,6 +49,12 @@ class LineError(UsageError):
 
     def __init__(self, line: int, problem: object) -> None:
         super().__init__(f"line {line}: {problem}" if line else str(problem))
+
+
+def advice_at(text: str, line: int, mistakes: Mapping[str, str]) -> str:
+    """Return a remedy for a syntax error, if its line or the previous one has a common mistake."""
+    lines = "\n".join(text.split("\n", line)[max(line - 2, 0) : line])
+    return next((f": {advice}" for mark, advice in mistakes.items() if mark in lines), "")
 
 
 def check_size(size: int, line: int, what: str) -> None:
@@ -122,6 +133,8 @@ class Source:
         if not found or found not in characters:
             if found in ("/", "#"):
                 raise LineError(self.line, _COMMENT)
+            if found == "`":
+                raise LineError(self.line, f"invalid JSON: {PASTED['```']}")
             expected = " or ".join(map(repr, characters))
             instead = repr(found) if found else "the end of the file"
             raise LineError(self.line, f"invalid JSON: expected {expected}, found {instead}")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from folkmoot.cli.contents.import_limit import ValueLimit
-from folkmoot.cli.contents.import_source import LineError, Member
+from folkmoot.cli.contents.import_source import PASTED, LineError, Member, advice_at
 from folkmoot.core.errors import UsageError
 
 CHARACTERS_MAX, _VALUES_MAX = 2 << 20, 4
@@ -56,11 +56,14 @@ def toml_members(text: str, limit: ValueLimit) -> Iterator[Member]:
             f"a TOML file is limited to {CHARACTERS_MAX >> 20} MiB, and a value to "
             f"limits.value_bytes_max ({limit.bytes_max} bytes): split it, or convert it to JSON"
         )
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
     _check_key_parts(text)
     try:
         document = _without_dates(tomllib.loads(text + "\n"))
     except (ValueError, RecursionError) as error:
-        raise UsageError(f"invalid TOML: {error}") from None
+        at = re.search(r"at line (\d+)", str(error))
+        advice = advice_at(text, int(at[1]), PASTED) if at else ""
+        raise UsageError(f"invalid TOML: {error}{advice}") from None
     lines: dict[str, int] = {}  # tomllib reports no positions for valid input
     for number, line in _statements(text):
         if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):

@@ -16,7 +16,7 @@ from weakref import WeakSet
 import yaml  # noqa: TID251 - user data, not configuration
 
 from folkmoot.cli.contents.import_limit import SMALL_BYTES, ValueLimit
-from folkmoot.cli.contents.import_source import SIZE_MAX, LineError, Member
+from folkmoot.cli.contents.import_source import PASTED, SIZE_MAX, LineError, Member, advice_at
 
 ALIASED_NODES_MAX = 1_000_000
 """Limits what aliases may add to a document, since a few lines can expand exponentially."""
@@ -33,11 +33,7 @@ _FLOAT = re.compile(r"([-+]?[0-9]+\.[0-9]*|\.[0-9]+)([eE][-+][0-9]+)?")
 _NOT_FINITE = re.compile(r"[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)")
 _OLD_BOOLEAN = re.compile(r"[yYnN]|yes|Yes|YES|no|No|NO|on|On|ON|off|Off|OFF")
 _NEW_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
-_MISTAKES = {
-    "\xa0": "replace the no-break space (U+00A0) on this or the previous line with a space",
-    "\t": "use spaces instead of tabs",
-    "```": "remove the Markdown fence",
-}
+_MISTAKES = {**PASTED, "\t": "use spaces instead of tabs"}
 _resolve_old: Any = yaml.resolver.Resolver().resolve
 
 
@@ -122,7 +118,7 @@ def yaml_members(
         line = error.problem_mark.line + 1 if error.problem_mark else 0
         start = f" on line {error.context_mark.line + 1}" if error.context_mark else ""
         context = f" ({error.context}{start})" if error.context else ""
-        advice = _advice("\n".join(text.split("\n")[max(line - 2, 0) : line]))
+        advice = advice_at(text, line, _MISTAKES)
         raise LineError(line, f"invalid YAML: {error.problem}{context}{advice}") from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
@@ -133,11 +129,6 @@ def yaml_members(
         raise LineError(0, f"invalid YAML: {error}") from None
     except RecursionError:
         raise LineError(0, "the YAML is nested too deeply, or an alias contains itself") from None
-
-
-def _advice(lines: str) -> str:
-    """Return a remedy for the lines that end at a syntax error, if they have a common mistake."""
-    return next((f": {advice}" for mark, advice in _MISTAKES.items() if mark in lines), "")
 
 
 class _Converter:

@@ -52,7 +52,7 @@ class Operator:
     def begin(self, *numbers: int) -> None:
         """Start a cluster of machine 1, with a value, and add the others one by one."""
         self.servers.start(1)
-        self.does("set", "users", "ann", "1", "--type=int")
+        self.does("set", "users", "ann", "1", "--type=text")
         self.grow(*numbers)
 
     def grow(self, *numbers: int) -> None:
@@ -227,7 +227,7 @@ def test_members_without_a_leader_count_if_they_are_a_majority_with_this_one(
 def test_up_add_says_why_its_server_does_not_start(operator: Operator) -> None:
     """Reproduces a command that waited for ever for a server that had been refused."""
     operator.servers.start(1, "--machine", "tests.releases.old_data:Tally")
-    operator.does("set", "users", "ann", "1", "--type=int")
+    operator.does("set", "users", "ann", "1", "--type=text")
     url = f"folkmoot://{operator.servers.client[1]}"
     command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=30)
