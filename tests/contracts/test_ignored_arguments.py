@@ -126,11 +126,11 @@ async def test_all_subscribers_are_listed(monkeypatch):
 
 async def test_candidates_are_listed_whole_or_not_at_all():
     async with folkmoot.open("memory://") as cluster:
-        election = cluster.election("e")
+        election, value = cluster.election("e"), bytes(200_000)
         for _ in range(4):
             lease = await cluster.lease(60)
             with suppress(folkmoot.OperationTimeout):
-                await election.acquire(bytes(200_000), lease=lease, keep_place=True, timeout=0)
+                await election.acquire(value=value, lease=lease, keep_place=True, timeout=0)
         with pytest.raises(folkmoot.LimitExceeded, match="3 candidates"):
             await election.candidates()
         assert (await election.describe()).waiting == 3

@@ -73,7 +73,8 @@ async def lock_given_back_in_a_transaction(turn: Turn) -> None:
         turn.excused += [folkmoot.ConditionFailed, folkmoot.LockLost]
         async with turn.cluster.transaction(timeout=turn.timeout()) as transaction:
             transaction.do(grant.release)
-            transaction.do(turn.proxy("map").set, "a", 1, if_version=turn.random.choice((0, None)))
+            condition = turn.random.choice(({"if_version": 0}, {}))
+            transaction.do(turn.proxy("map").set, "a", 1, **condition)
 
 
 async def nested_locks(turn: Turn) -> None:

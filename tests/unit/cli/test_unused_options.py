@@ -53,7 +53,7 @@ def test_an_option_with_an_effect_is_not_named(shell):
 @pytest.mark.slow
 def test_a_grace_that_does_not_fit_the_lease_is_refused(shell, lease):
     line = f"lock l --lease env --grace 300 -- {shlex.quote(sys.executable)} -c pass"
-    assert "allows 240 s" in shell(line, code=78)
+    assert "allows 240 s" in shell(line, code=2)
 
 
 @pytest.mark.parametrize("delay", ["0", "-0.2"])
