@@ -92,7 +92,11 @@ def _slow_sync_table(results: Results) -> str:
 
 
 def _everyday_table(results: Results) -> str:
-    lines = (report.everyday_lines(results, name) for name in report.EVERYDAY)
+    lines = (
+        report.everyday_lines(results, name)
+        for name in report.EVERYDAY
+        if results.rates("folkmoot", name)
+    )
     return "\n".join([report.PEERS_HEADER, *lines])
 
 

@@ -177,10 +177,12 @@ async def test_a_wrong_guess_names_a_remedy_that_works(program, mistake, advice,
     await program.run(remedy)
 
 
-async def test_warning_after_configure_does_not_call_the_settings_original(program):
-    await program.run("s = cluster.semaphore('s', permits=2); await s.configure(permits=5)")
-    with pytest.warns(UserWarning, match="apply only when a resource is created"):
-        await program.run("cluster.semaphore('s', permits=2)")
+async def test_the_remedy_for_a_lower_retention_works(program):
+    await program.run("t = cluster.topic('t', count=5); await t.publish(1)")
+    with pytest.warns(UserWarning, match=r"to lower it, call configure\(\)"):
+        await program.run("low = cluster.topic('t', count=2)")
+    await program.run("await low.configure(count=2); found = await t.settings()")
+    assert program.names["found"]["count"] == 2
 
 
 async def test_only_misspellings_are_corrected():

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.app import program
-from folkmoot.gateway.routes import counters, maps, queues, topics, transactions
+from folkmoot.gateway.routes import counters, limiters, maps, queues, topics, transactions
 
 MODELS = {
     get_args(one.model_fields["op"].annotation)[0]: one for one in get_args(transactions.Write)
@@ -24,6 +24,7 @@ COMMAND_AND_ROUTE = {
     "counter.set": ("counter", counters.set_counter),
     "topic.publish": ("pub", topics.publish),
     "queue.put": ("queue put", queues.put_item),
+    "rate_limiter.acquire": ("limiter", limiters.acquire_rate),
 }
 # Neither a command nor a request has a session that could own a key after it ends.
 _OF_SET = {
@@ -50,7 +51,10 @@ def route_options(route):
 @pytest.mark.parametrize("operation", MODELS)
 def test_each_option_is_offered_or_listed_as_omitted(operation):
     kind, method = operation.split(".")
-    parameters = inspect.signature(getattr(getattr(folkmoot, kind.title()), method)).parameters
+    method = "acquire_nowait" if kind == "rate_limiter" else method
+    parameters = inspect.signature(
+        getattr(getattr(folkmoot, kind.title().replace("_", "")), method)
+    ).parameters
     options = {name for name, one in parameters.items() if one.kind is one.KEYWORD_ONLY}
     command, route = COMMAND_AND_ROUTE[operation]
     offered = {"transaction": set(MODELS[operation].model_fields)}

@@ -23,7 +23,6 @@ from folkmoot.core.state.machine import (
     Machine,
     QueryContext,
     command,
-    is_built_in,
     needs_level,
     operates,
     query,
@@ -48,8 +47,6 @@ class ConfigurableMachine(Machine):
         # mixin's explicitly.
         cls.commands = {**ConfigurableMachine.commands, **cls.commands}
         cls.queries = {**ConfigurableMachine.queries, **cls.queries}
-        if not is_built_in(cls):  # the arguments of a custom machine apply only at its creation
-            del cls.commands[ConfigurableMachine.folkmoot_reset_settings.__name__]
         super().__init_subclass__()
 
     @command

@@ -107,6 +107,12 @@ row(
     lambda w: w.other.map("r").set("a", 1),
 )
 
+row(
+    "Map.get_or_compute",
+    lambda w: w.mine.map("r").get_or_compute("a", lambda: 1, **w.timed),
+    read(lambda c: c.map("r").get("a", 0)),
+)
+
 # Rate limiter: one permit an hour, so the wait for a full burst shows how many were used.
 
 

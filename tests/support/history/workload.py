@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import warnings
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
@@ -110,7 +109,4 @@ def record(path: Path, kind: str, seed: int, *, faults: bool = True, steps: int 
                 simulation.kill_leader(back_after=1)
             await simulation.finish()
 
-    with warnings.catch_warnings():
-        # Workers reopen the resource with its initial settings after others have configured it.
-        warnings.filterwarnings("ignore", r"\w+ 'r' exists: ")
-        simulate(run, seed=seed)
+    simulate(run, seed=seed)

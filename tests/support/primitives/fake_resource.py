@@ -66,6 +66,7 @@ class FakeResource:
         self.harness = harness
         self.session = session
         self.name = name
+        self.target = object()
         self.type_name = harness.kind.type_name
         self.client = SimpleNamespace(
             directory=SimpleNamespace(query=self._owes_resync),

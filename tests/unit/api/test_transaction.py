@@ -227,7 +227,7 @@ async def test_an_operation_of_several_commands_is_refused_before_any_is_sent() 
             (cluster.lock("l").acquire,),
             (cluster.lock("l").acquire_nowait,),
             (jobs.get,),
-            (cluster.rate_limiter("r", rate=1).acquire_nowait,),
+            (cluster.rate_limiter("r", rate=1).acquire,),
             (cluster.latch("l", count=1).wait,),
             (cluster.map("m").delete_prefix, "x"),
             (tree.create, "/a/b", 1),

@@ -25,7 +25,14 @@ IGNORED = {
     *("subscribe", "unsubscribe", "withdraw", "group.send", "registry.send", "queue.limit"),
     *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
     *("queue.folkmoot_configure", "topic.folkmoot_configure", "folkmoot_leave_if_silent"),
-    *(f"{kind}.folkmoot_configure" for kind in MODELS if MODELS[kind] is MODELS["map"]),
+    *("queue.folkmoot_reset_settings", "topic.folkmoot_reset_settings"),
+    *("folkmoot_compute", "folkmoot_stop_waiting", "folkmoot_end_computing"),
+    *(
+        f"{kind}.folkmoot_{name}"
+        for kind in MODELS
+        for name in ("configure", "reset_settings")
+        if MODELS[kind] is MODELS["map"]
+    ),
 }
 """Commands that need no case: they change nothing that the model keeps."""
 

@@ -400,10 +400,10 @@ def test_a_new_proxy_outlives_a_deletion_that_it_has_not_heard_of(cluster, rival
 
 
 def test_a_first_use_warns_of_another_configuration(cluster, rival) -> None:
-    rival.call(lambda: rival.cluster.counter("bounded", bounds=(0, 5)).add())
+    rival.call(lambda: rival.cluster.topic("bounded", count=9).publish(1))
     lent(cluster)
-    with pytest.warns(UserWarning, match="high is 5, not 9"):
-        assert cluster.counter("bounded", bounds=(0, 9)).add() == 2
+    with pytest.warns(UserWarning, match="count is 9, not 5"):
+        assert cluster.topic("bounded", count=5).publish(2)
 
 
 def test_converters_are_built_where_no_signal_handler_runs(cluster, monkeypatch) -> None:

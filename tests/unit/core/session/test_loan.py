@@ -136,7 +136,7 @@ def test_a_lent_read(kind, is_open, answer, consistency):
     loop.receive(FrameType.READ_RESULTS, *reply)
 
     loan, body = SessionLoan(lent.core), Query(theirs, "get", (), consistency).body
-    request = LentRead(loan, loan.start, theirs, body, consistency, 0)
+    request = LentRead(loan, loan.start, theirs, {}, body, consistency, 0)
     assert decode_sent(request.frame) == loop.sent
     assert request.accept(encode(FrameType.READ_RESULTS, *reply))
     commit(loan, request)
@@ -151,7 +151,7 @@ def lend_command(client, target, *args):
 
 def lend_read(client, target, body=b""):
     loan = SessionLoan(client.core)
-    return LentRead(loan, loan.start, target, body, Consistency.LINEARIZABLE, 0)
+    return LentRead(loan, loan.start, target, {}, body, Consistency.LINEARIZABLE, 0)
 
 
 def results(request, *values):
@@ -225,7 +225,7 @@ def test_each_operation_continues_from_the_previous_progress():
         reply = results(write, 3, *[None] * closes)
         assert write.accept(reply)
         sequence, size_bytes = sequence + 1 + closes, size_bytes + len(reply)
-        read = LentRead(loan, write.progress, target, command.body, Consistency.SEQUENTIAL, 0)
+        read = LentRead(loan, write.progress, target, {}, command.body, Consistency.SEQUENTIAL, 0)
         assert decode_sent(read.frame)[0][1][2:4] == (INDEX, sequence)
         assert read.accept(encode(FrameType.READ_RESULTS, number, INDEX, [3], None))
         progress = read.progress

@@ -16,7 +16,7 @@ from tests.support.core.session_parts import Withdraw
 
 class Ask(Request):
     def __init__(self, world, key):
-        self.world, self.resource, self.key = world, world.target, key
+        self.world, self.resource, self.key = world, world, key
         self.call = world.send(Command(world.target, "ask", (key,)))
         world.table.add(self)
 
@@ -50,7 +50,7 @@ class World:
     def delete(self):
         self.index += 1
         self.id, self.claims = 0, set()
-        self.replies.append((self.table.resource_ended, self.target, Ending("deleted", self.index)))
+        self.replies.append((self.table.resource_ended, self, Ending("deleted", self.index)))
 
     def create(self):
         self.index += 1

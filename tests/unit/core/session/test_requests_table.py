@@ -1,5 +1,7 @@
 """The request table: lookup, event delivery, and each way in which a request ends."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from folkmoot.core.errors import ClosedError, Overloaded, ResourceDeleted, SessionExpired
@@ -8,12 +10,14 @@ from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request, Req
 from folkmoot.core.types import ConnectionState
 from tests.support.core.session_parts import commands, pipeline_of
 
+RESOURCE = SimpleNamespace(target="r")
+
 
 class Row(Request):
-    """A request on the resource "r" that records the table's calls."""
+    """A request on `RESOURCE` that records the table's calls."""
 
     def __init__(self, table, key=1, **attributes):
-        self.resource, self.key, self.calls = "r", key, []
+        self.resource, self.key, self.calls = RESOURCE, key, []
         vars(self).update(attributes)
         table.add(self)
 
@@ -87,7 +91,7 @@ def test_events_reach_requests_with_their_key_and_those_that_receive_all(table):
     )
     payloads = [[1, "a"], [2], [], ["all"], None, 1]
     for payload in payloads:
-        table.publish("r", 9, "kind", payload)
+        table.publish(RESOURCE, 9, "kind", payload)
     assert (first.calls, second.calls, everything.calls) == ([[1, "a"]], [[2]], payloads)
 
 
@@ -136,7 +140,7 @@ def test_a_deletion_undoes_requests_that_may_have_been_applied_later(
     table, index, needs_undo, undos
 ):
     row = Row(table, call=call(index=index), needs_undo=needs_undo)
-    table.resource_ended("r", Ending("deleted", 9))
+    table.resource_ended(RESOURCE, Ending("deleted", 9))
     assert (row.calls, table.all()) == (["undo"] * undos + ["deleted"], [])
 
 
@@ -170,5 +174,5 @@ def test_a_new_key_keeps_an_interruption_and_revives_nothing(table):
     table.rekey(row, 2)
     table.rekey(ended, 2)
     change(table, "connected")
-    assert table.all() == table.with_key("r", 2) == [row]
+    assert table.all() == table.with_key(RESOURCE, 2) == [row]
     assert row.calls == ["interrupted", "new session"]

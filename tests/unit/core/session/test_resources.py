@@ -25,8 +25,8 @@ def opened(targets: Targets, name: str = "n", resource_id: int = 5) -> Target:
 
 def named(target: Target) -> Any:
     """What an operation says for its resource, with a fence as without."""
-    plain = unpack(target.head(fenced=False) + pack_operation("add", ()))
-    fenced = unpack(target.head(fenced=True) + pack_operation("add", (), (1, 2)))
+    plain = unpack(target.head(target.config, fenced=False) + pack_operation("add", ()))
+    fenced = unpack(target.head(target.config, fenced=True) + pack_operation("add", (), (1, 2)))
     assert plain[0] == fenced[0]
     return plain[0]
 
@@ -108,9 +108,9 @@ def test_a_resource_that_the_session_left_is_addressed_by_name() -> None:
     kept, left = opened(targets, "kept", 5), opened(targets, "left", 6)
     assert named(left) == 6
     targets.leave_all_but({5})
-    assert (named(kept), named(left)) == (5, left.by_name)
+    assert (named(kept), named(left)) == (5, [left.name, left.type_name, 1, {}])
     left.learn(7)
-    assert (left.id, named(left)) == (7, left.by_name)
+    assert (left.id, named(left)) == (7, [left.name, left.type_name, 1, {}])
 
 
 def test_a_resource_is_closed_even_if_its_latest_proxy_never_opened_it() -> None:
@@ -224,7 +224,7 @@ def test_a_claim_is_sent_unless_it_is_known_to_hold(is_settled, claim, is_sent):
     target = with_codecs().make("n", "map", 1, {})
     target.learn(5)
     target.codec.is_settled = is_settled
-    head, by_name = target.head_with_claim(claim, fenced=False)
+    head, by_name = target.command_head({}, claim, fenced=False)
     assert by_name is is_sent
     assert claim_in(head) == (claim._replace(resource_id=5) if is_sent else None)
     assert len(head) <= target.head_bytes_max
@@ -233,8 +233,10 @@ def test_a_claim_is_sent_unless_it_is_known_to_hold(is_settled, claim, is_sent):
 def test_the_declared_codec_is_the_default_claim():
     target = with_codecs().make("n", "map", 1, {})
     target.codec.declared = "json"
-    assert claim_in(target.head_by_name(fenced=False)) == CodecClaim("json")
-    assert claim_in(target.head_by_name(CodecClaim("bytes"), fenced=False)) == CodecClaim("bytes")
+    assert claim_in(target.head_by_name({}, fenced=False)) == CodecClaim("json")
+    assert claim_in(target.head_by_name({}, CodecClaim("bytes"), fenced=False)) == CodecClaim(
+        "bytes"
+    )
 
 
 @pytest.mark.parametrize("end", [Target.leave, Target.forget])

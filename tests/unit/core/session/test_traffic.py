@@ -31,7 +31,9 @@ def told(traffic: Traffic, **limits: int) -> SessionEffects:
 def sized(size_bytes: int) -> Command:
     """A command that has so many bytes in a frame, at least 300."""
     target = Target("n", "counter", 1, {})
-    return Command(target, "a", (b"x" * (size_bytes - 6 - len(target.head(fenced=False))),))
+    return Command(
+        target, "a", (b"x" * (size_bytes - 6 - len(target.head(target.config, fenced=False))),)
+    )
 
 
 def test_only_oversized_queued_requests_fail_when_the_limits_arrive() -> None:
@@ -76,7 +78,7 @@ def test_commands_that_are_together_all_end_where_no_frame_can_have_them(
 ) -> None:
     traffic, target = Traffic(ClientConfig()), Target("n", "counter", 1, {})
     of_parts = Command(target, "a", ([[]] * 9,))
-    rest_bytes = ROOM_BYTES - 1000 - 10 * PART_BYTES - len(target.head(fenced=False))
+    rest_bytes = ROOM_BYTES - 1000 - 10 * PART_BYTES - len(target.head(target.config, fenced=False))
     group = [of_parts, sized(1000), sized(rest_bytes)]
     traffic.pipeline.issue_together(group)
     assert told(traffic, **limits).answers == (group if is_refused else [])

@@ -64,14 +64,6 @@ async def test_a_value_outside_the_bounds_is_refused() -> None:
             await seats.wait_for(at_least=3)
 
 
-async def test_opening_a_counter_with_different_bounds_warns() -> None:
-    async with rig(2) as it:
-        await it.counter(0, (0, 2)).add()
-        with pytest.warns(UserWarning, match="high is 2, not 3") as warned:
-            await it.counter(1, (0, 3)).add()
-        assert warned[0].filename == __file__
-
-
 def test_wrong_bounds_are_refused_at_once() -> None:
     assert Counter.configuration() == Counter.configuration((None, None)) == {}
     assert Counter.configuration((0, None)) == {"low": 0}

@@ -139,15 +139,6 @@ def test_unusable_rate(given):
         folkmoot.RateLimiter.configuration(*given)
 
 
-def test_warning_about_an_ignored_rate_names_the_program(tmp_path):
-    url = f"shared://{tmp_path}/data"
-    with folkmoot.sync.open(url) as old, folkmoot.sync.open(url) as new:
-        old.rate_limiter("r", rate=100, per=3600).acquire()
-        with pytest.warns(UserWarning, match="rate") as caught:
-            new.rate_limiter("r", rate=5, per=3600).acquire()
-    assert caught[0].filename == __file__
-
-
 def test_a_lower_rate_keeps_accepted_timeouts():
     async def program():
         async with folkmoot.open() as cluster:
