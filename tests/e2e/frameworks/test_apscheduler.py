@@ -116,7 +116,7 @@ def test_a_run_is_remembered_for_as_long_as_another_process_may_count_it_as_due(
             assert ran.wait(10)
         finally:
             scheduler.shutdown()
-        (key,) = cluster.map("daily/runs").keys()
+        (key,) = (one for one, _ in cluster.map("daily/runs").items() if "/" not in one)
         entry = cluster.map("daily/runs").entry(key)
     assert entry is not None
     assert (entry.ttl or 0) > 12 * 3600
@@ -172,7 +172,7 @@ def test_jobs_that_are_due_together_all_run_though_the_write_is_slow(
             scheduler.pause()
             scheduler.get_jobs()
             scheduler.shutdown()
-    assert len(writes) == 1
+    assert len(writes) == 2  # one for each kind of record
 
 
 def test_a_job_that_is_told_to_run_now_does_so_under_the_next_leader_too() -> None:
@@ -254,7 +254,7 @@ def test_a_leader_that_has_lost_its_term_does_not_ask_the_cluster(
     )
     with folkmoot.sync.open("memory://") as cluster:
         last = cluster.map("runs", float)
-        runs = _Runs(last)
+        runs = _Runs(last, set())
         cluster.election("leader").run(runs.take_over)
         monkeypatch.setattr(type(last), "set_many", lambda *_, **__: pytest.fail("it asked"))
         assert [*runs.claim_each([job], now, lambda job: False)] == []

@@ -12,6 +12,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.base import STATE_RUNNING
 
 import folkmoot.sync
+from folkmoot.api.occurrences import Clock
 from folkmoot.integrations.apscheduler import _key, only_one
 from folkmoot.integrations.celery import Scheduler
 from tests.support.polling import wait_until
@@ -64,7 +65,7 @@ def test_apscheduler(tmp_path, caplog):
             job = scheduler.add_job(ran.set, id="a")
             scheduler.add_job(control.set, id="b")
             if is_blocked:
-                cluster.map("jobs/runs", float).set(_key(job), 1e10)
+                cluster.map("jobs/runs", float).set(_key(job), Clock.now() + 600)
             only_one(scheduler, cluster, "jobs")
             try:
                 assert control.wait(20)
