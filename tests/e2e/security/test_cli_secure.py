@@ -23,7 +23,7 @@ LINES = [
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
     "access ls; token ls; upgrade finish",
     "set emptied k v; clear emptied; lease create --ttl 1; lease ls",
-    "add tags red --kind set; codec tags; export tags; ids i next; value v set 1",
+    "add tags red --kind set; codec tags; export tags; ids i next; value v set one",
     "counter bounded add 1; configure bounded bounds=0,9",
     "status --sessions; leader show; leader transfer; member ls; drain 3; drain 3 --undo",
 ]
@@ -43,7 +43,7 @@ def first_line(process: subprocess.Popen[str]) -> str:
 def test_every_network_command_has_a_test_with_tls() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
     below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring", "session"}
-    below |= {"import"}
+    below |= {"import", "schedule"}
     below |= {"check"}  # in test_monitoring.py
     below |= {"doctor", "debug"}  # in test_doctor.py
     below |= {"gateway"}  # in tests/e2e/gateway/test_processes.py
@@ -70,6 +70,7 @@ def test_long_running_commands_work_over_tls(cluster: LocalCluster) -> None:
         run(url, "unlock held")
     with running(url, "cron", "job", "* * * * * *", "--", "echo", "due") as process:
         assert first_line(process) == "due\n"
+        run(url, "schedule pause job")
     with running(url, "up", "--add") as process:
         assert "is a member" in first_line(process)
         run(url, "member demote 4")

@@ -63,7 +63,7 @@ OPENS_A_SESSION = [
     *("queue revoke q 1 --fail", "queue running q", "queue status q", "queue work q -- true"),
     *("registry r", "resource delete m", "resource list", "semaphore s --permits 1 true"),
     *("session end 1", "set m k v", "sub t", "token ls", "token revoke a", "unlock l"),
-    *("value v set 1", "watch m"),
+    *("value v set a", "watch m"),
 ]
 USES_ONLY_FILES = [
     *("certs init", "certs issue", "certs show", "completion", "config show"),
