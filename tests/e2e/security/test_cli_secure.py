@@ -21,7 +21,7 @@ LINES = [
     "counter c add 1; resource delete c; pub t hello; group g; registry r; latch l set 1",
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
-    "access ls; token ls; upgrade finish",
+    "access ls; token ls; upgrade finish; limiter take mails rate=10",
     "set emptied k v; clear emptied; lease create --ttl 1; lease ls",
     "add tags red --kind set; codec tags; export tags; ids i next; value v set one",
     "counter bounded add 1; configure bounded bounds=0,9",

@@ -180,7 +180,7 @@ class Store:
         old, new = self._server, self._new_server()
         old.stop()
         places = "--data-dir", new.directory, "--after", old.directory
-        command("snapshot", "restore", "--no-successor", file, *places, new.flag)
+        command("snapshot", "restore", file, *places, new.flag)
         self._start_new_cluster(new, before)
 
     def recover(self, before):
