@@ -31,7 +31,6 @@ pytestmark = pytest.mark.timeout(180)
 HERE = Path(__file__).parent
 CLIENTS = ROOT / "clients"
 TSC = CLIENTS / "typescript/node_modules/.bin/tsc"
-UNDICI = ROOT / "build/undici/node_modules"
 NODES = os.environ.get("NODES", "").split()
 """Other versions of Node, as commands or paths. If there are any, Node's tests may not skip."""
 OFFLINE = {"GOPROXY": "off", "npm_config_offline": "true"}
@@ -136,17 +135,8 @@ def test_typescript_behind_an_http2_proxy(node, typescript, https_gateway, tmp_p
     run_node_tests(node, "behind_nginx.mjs", typescript[0], **variables)
 
 
-def test_typescript_keeps_an_applications_ca_proxy_and_mocks(
-    node, typescript, https_gateway, tmp_path
-):
-    if not UNDICI.exists():
-        skip_unless_nodes_are_named("needs undici, which `make test-long` installs")
-    variables = {"GATEWAY": https_gateway, "CA_FILE": str(tmp_path / "ca.crt")}
-    own_version = subprocess.check_output([node, "-p", "process.versions.undici"])
-    # An older `fetch` cannot use the mocks of undici 8.
-    for name in ["undici7", "undici8"] if int(own_version.split(b".")[0]) >= 8 else ["undici7"]:
-        variables["UNDICI"] = str(UNDICI / name)
-        run_node_tests(node, "own_dispatcher.mjs", typescript[0], **variables)
+def test_typescript_uses_only_the_fetch_that_it_is_given(node, typescript, https_gateway):
+    run_node_tests(node, "own_fetch.mjs", typescript[0], GATEWAY=https_gateway)
 
 
 def build(name, go, typescript):
