@@ -159,6 +159,7 @@ async def schedule(turn: Turn) -> None:
             turn.world.noted["once"].append(f"the firing at {firing.due}")
         await guarded(turn, proxy.name, firing)
 
+    vars(job)["_folkmoot_adapts"] = schedule  # all tasks of a client run it as one job
     with anyio.move_on_after(0.05 + turn.moment()):
         await proxy.run(job, catch_up=turn.chance(), overlap=turn.chance(), ends_on_error=True)
 
