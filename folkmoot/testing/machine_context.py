@@ -12,10 +12,17 @@ from folkmoot.core.state.applying.context_checks import STALE_CONTEXT
 
 IN_ENTRY = frozenset(name for name in dir(MachineContext) if name[0] != "_")
 IN_QUERY = frozenset(name for name in dir(ListingContext) if name[0] != "_")
-_READ_ONLY = IN_QUERY | {"accept", "epoch", "is_overdue", "folkmoot_attempt", "folkmoot_until"}
+_READ_ONLY = IN_QUERY | {
+    "accept",
+    "epoch",
+    "is_overdue",
+    "folkmoot_attempt",
+    "folkmoot_level",
+    "folkmoot_until",
+}
 _IN_TRIAL = _READ_ONLY | {
     *("version", "worked"),
-    *("folkmoot_level", "folkmoot_provisional"),
+    *("folkmoot_provisional"),
 }
 """The context members that a command can use in a transaction's dry run, before `accept()`."""
 

@@ -60,9 +60,10 @@ class Enrolment:
 
     async def missed(self, started: float) -> float | None:
         """Return the latest occurrence before `started`, if it fell due and has not fired."""
-        # This command does nothing. It connects, so that the feature level is known, and makes a
-        # missing permission show now and not at the first occurrence.
-        await self._resource.command(ScheduleMachine.withdraw, 0)
+        # This command does nothing. It connects, so that the feature level is known. Like an
+        # enrolment, it makes a missing permission show now and not at the first occurrence.
+        if not self._is_supported:
+            await self._resource.command(ScheduleMachine.withdraw, 0)
         since_ms, fired_ms = None, 0
         if self._is_supported:
             since_ms, fired_ms, _ = await self._enrol(started)
