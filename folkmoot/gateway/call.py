@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import attrs
 
 import folkmoot
+from folkmoot.api.idempotency import Key
 from folkmoot.gateway.clients import Client
 from folkmoot.gateway.problems import Problem, draining
 from folkmoot.gateway.schemas import Applied
@@ -28,6 +29,12 @@ class Call:
     """The value of the response's ETag header, if the handler sets one."""
     to_json: ToJson = NUMBER_FORMS["tagged"]
     """Returns a value's JSON form, with numbers as the caller wants them."""
+    key: Key | None = None
+    """The request's idempotency key, if it has one and the operation records it."""
+    lease: folkmoot.Lease | None = None
+    """The lease that was just created or renewed for this request, which needs no look-up."""
+    is_replayed: bool = False
+    """Whether the response is that of an earlier copy of the request."""
 
     @property
     def cluster(self) -> folkmoot.Cluster:

@@ -13,6 +13,7 @@ from starlette.types import Scope
 
 import folkmoot
 from folkmoot.core.diagnostics import loggers
+from folkmoot.gateway import idempotency
 from folkmoot.gateway.binding import Parameters
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, no_route, problem_of
@@ -38,7 +39,13 @@ class Dispatcher:
         route, parameters, segments = self._find(scope["method"], scope["raw_path"].decode())
         try:
             arguments = parameters.bind(call, segments, scope["query_string"])
-            response = _response_of(await route.endpoint(call, **arguments))
+            if idempotency.HEADER in call.headers and idempotency.takes_key(
+                scope["method"], route.name
+            ):
+                result = await idempotency.once(call, scope, route.endpoint, arguments)
+            else:
+                result = await route.endpoint(call, **arguments)
+            response = _response_of(result)
         except (Problem, folkmoot.FolkmootError):
             raise
         except Exception as error:
@@ -47,6 +54,8 @@ class Dispatcher:
         response.raw_headers.append((b"cache-control", b"no-store"))
         if call.etag:
             response.raw_headers.append((b"etag", call.etag.encode()))
+        if call.is_replayed:
+            response.raw_headers.append((b"idempotent-replayed", b"true"))
         return response
 
     def is_stream(self, scope: Scope) -> bool:

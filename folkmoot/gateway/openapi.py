@@ -5,6 +5,7 @@ from typing import Any, NotRequired
 from pydantic import TypeAdapter
 from typing_extensions import TypedDict
 
+from folkmoot.gateway.idempotency import KEY_PATTERN, takes_key
 from folkmoot.gateway.problems import MEDIA_TYPE
 from folkmoot.gateway.routes.elections import Leader
 from folkmoot.gateway.routes.maps import Item
@@ -18,6 +19,24 @@ _NUMBERS = {
     "in": "query",
     "description": "With `plain`, responses and events have no $int tags, nor finite $float tags.",
     "schema": {"type": "string", "enum": list(NUMBER_FORMS)},
+}
+_KEY = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "description": (
+        "Applies the write exactly once. Send a new random key, such as a UUID, with each request, "
+        "and the same key with its retries. For two minutes after a success, a copy gets the same "
+        "response from any gateway. A grant or lease has its validity measured anew, or the status "
+        "is 410 if it has ended. The same key with another request gets 422. A refusal stores no "
+        "key."
+    ),
+    "schema": {"type": "string", "pattern": KEY_PATTERN},
+}
+_REPLAYED = {
+    "Idempotent-Replayed": {
+        "description": "Present if an earlier request with this Idempotency-Key was applied.",
+        "schema": {"type": "string", "enum": ["true"]},
+    }
 }
 _ETAG = {"ETag": {"description": "The version, for If-Match.", "schema": {"type": "string"}}}
 _WITH_ETAG = frozenset({"get_key", "set_key", "get_value", "set_value"})
@@ -67,7 +86,7 @@ def complete(document: dict[str, Any]) -> None:
             field.pop("default", None)
     schemas["Problem"] = TypeAdapter(ProblemDocument).json_schema()
     for path, operations in document["paths"].items():
-        for operation in operations.values():
+        for method, operation in operations.items():
             _complete_responses(operation, schemas)
             operation.setdefault("security", []).append({})
             for parameter in operation.get("parameters", ()):
@@ -75,6 +94,15 @@ def complete(document: dict[str, Any]) -> None:
                 parameter["schema"] |= parameter["schema"].pop("anyOf", [{}])[0]
             if path.startswith("/v1/"):
                 operation.setdefault("parameters", []).append(_NUMBERS)
+            if takes_key(method.upper(), operation["operationId"]):
+                _add_key(operation)
+
+
+def _add_key(operation: dict[str, Any]) -> None:
+    operation["parameters"].append(_KEY)
+    for status, response in operation["responses"].items():
+        if status.startswith("2"):
+            response["headers"] = response.get("headers", {}) | _REPLAYED
 
 
 def _complete_responses(operation: dict[str, Any], schemas: dict[str, Any]) -> None:

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 import folkmoot
 from folkmoot.api.detached_grants import NEEDS_UPGRADE
+from folkmoot.api.idempotency import KEY_REUSED
 from folkmoot.gateway.schemas import Applied, ProblemDocument
 from folkmoot.gateway.values import dumps
 
@@ -59,6 +60,10 @@ that no retry can fix get status 400, because HTTP libraries retry a 429.
 """
 _LEASE_LOST = (
     "the lease has expired or was revoked: stop the work that it guarded, and create another"
+)
+_KEY_REUSED = (
+    "this Idempotency-Key was used with another method, URL, condition or body: send a new key "
+    "with each new request"
 )
 _NEEDS_UPGRADE = f"this gateway keeps grants in leases, and {NEEDS_UPGRADE}"
 
@@ -130,6 +135,8 @@ def _problem_of(error: Exception) -> Problem:
             return Problem(410, error.code, _LEASE_LOST, applied=applied_of(error))
         case folkmoot.BadCommand() if NEEDS_UPGRADE in str(error):
             return Problem(501, "needs_upgrade", _NEEDS_UPGRADE)
+        case folkmoot.CommandError() if error.code == KEY_REUSED:
+            return Problem(422, error.code, _KEY_REUSED)
         case folkmoot.GrantLost() | folkmoot.NotHeld():
             return grant_lost(str(error))
         case folkmoot.DecodeError():

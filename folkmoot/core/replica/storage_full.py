@@ -33,7 +33,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, decode_operations
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.serving.admission import marked
-from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.state.resources.directory import MARKERS
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def sift(
     operations = group.decoded
     assert operations is not None, f"a frame of {group.count} commands is not decoded"
     taken = [is_freeing(operation) for operation in operations]
-    useful = [one[:2] != [DIRECTORY, TOGETHER] for one in operations]
+    useful = [one[0] != DIRECTORY or one[1] not in MARKERS for one in operations]
     if is_new and not any(map(and_, taken, useful)):
         return None
     marker = shortage.marker()

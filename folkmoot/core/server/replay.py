@@ -36,7 +36,7 @@ from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults.votes import Reports, decode_findings, encode_findings
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.state.resources.directory import MARKERS
 from folkmoot.core.state.restore import has_origin, has_unix_offset
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
@@ -256,7 +256,7 @@ def _single_commands(group: Group) -> Iterator[Group]:
     start = 0
     while start < len(operations):
         reference, name, args, *_ = operations[start]
-        is_marker = reference == DIRECTORY and name == TOGETHER
+        is_marker = reference == DIRECTORY and name in MARKERS
         one = operations[start : start + 1 + (args[0] if is_marker else 0)]
         body = encode_commands(session_id, sequence + start, low_water, event_index, one)
         yield Group(Kind.COMMANDS, len(one), body)

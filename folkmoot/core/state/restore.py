@@ -44,6 +44,7 @@ from folkmoot.transport.codec import is_dict_of, pack, unpack
 BROKEN_FIELDS = 9
 """The length of a broken resource's record, which has no state and appends the fault."""
 _DISCARDED = "discarded"
+_KEYS = "idempotency keys"
 CORE_VERSION = 1
 """The format version of all records. It is stored in the core record, which comes first."""
 
@@ -164,6 +165,9 @@ class Restore:
         check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
         policy = more[2:]
+        if policy[-2:-1] == [_KEYS]:
+            *policy, _, chunks = policy
+            self._sessions.keys.restore(chunks)
         if policy[-2:-1] == [_DISCARDED]:
             *policy, _, ranges = policy
             self._sessions.discarded = [[int(after), int(upto)] for after, upto in ranges]
@@ -308,7 +312,10 @@ def encode_core(
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
     ranges = [*sessions.discarded, *discarded]
     restores = [_DISCARDED, ranges] if ranges else []
-    return pack([*fields, *sessions.policy.as_data(), *lease_clock_data(sessions), *restores])
+    keys = [_KEYS, sessions.keys.snapshot()] if sessions.keys.size else []
+    return pack(
+        [*fields, *sessions.policy.as_data(), *lease_clock_data(sessions), *restores, *keys]
+    )
 
 
 def lease_clock_data(sessions: SessionTable) -> list[list[object]]:

@@ -32,7 +32,9 @@ async def create_lease(
 ) -> LeaseState:
     """Create a lease. Pass its `id` as `lease` to acquire grants and to write keys."""
     with repeatable():
-        return _state(call, await call.cluster.lease(ttl, label=label))
+        if call.key is None:
+            return _state(call, await call.cluster.lease(ttl, label=label))
+        return _state(call, await call.key.create_lease(ttl, label))
 
 
 @router.get("/{id}")

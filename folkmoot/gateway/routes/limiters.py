@@ -2,6 +2,7 @@
 
 from typing import Annotated, Literal
 
+import anyio
 from fastapi import Query, Response
 from typing_extensions import TypedDict
 
@@ -133,13 +134,11 @@ async def _acquire(
     call: Call, limiter: folkmoot.RateLimiter, count: int, wait: float
 ) -> folkmoot.Allowance:
     try:
-        return await limiter.acquire_nowait(count)
-    except folkmoot.Unavailable as error:
-        if isinstance(error.__cause__, folkmoot.OutcomeUnknown):  # permits may have been used
-            raise error.__cause__ from None
-        raise
+        return await _take(limiter, count)
     except folkmoot.RateLimited as error:
         refusal = error
+    if call.key is not None:
+        return await _poll(call, limiter, count, wait, refusal)
     if refusal.retry_after <= wait:
         # A cancelled wait does not always return its reserved permits, so its outcome is unknown.
         with call.client.waiters.hold(), call.interruptible("unknown"):
@@ -149,3 +148,34 @@ async def _acquire(
                 if error.applied != "no":
                     raise
     raise rate_limited(refusal)
+
+
+async def _poll(
+    call: Call,
+    limiter: folkmoot.RateLimiter,
+    count: int,
+    wait: float,
+    refusal: folkmoot.RateLimited,
+) -> folkmoot.Allowance:
+    """Wait for permits without a place in the limiter's queue.
+
+    A queued request gets its permits in a later log entry, which could not record the key.
+    """
+    end = anyio.current_time() + wait
+    while anyio.current_time() + refusal.retry_after <= end:
+        with call.client.waiters.hold(), call.interruptible():
+            await anyio.sleep(refusal.retry_after)
+        try:
+            return await _take(limiter, count)
+        except folkmoot.RateLimited as error:
+            refusal = error
+    raise rate_limited(refusal)
+
+
+async def _take(limiter: folkmoot.RateLimiter, count: int) -> folkmoot.Allowance:
+    try:
+        return await limiter.acquire_nowait(count)
+    except folkmoot.Unavailable as error:
+        if isinstance(error.__cause__, folkmoot.OutcomeUnknown):  # permits may have been used
+            raise error.__cause__ from None
+        raise

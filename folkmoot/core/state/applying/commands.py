@@ -32,6 +32,7 @@ from folkmoot.core.errors import (
     BadCommand,
     CommandError,
     FolkmootError,
+    NotDone,
     Overloaded,
     RemoteProtocolError,
     SequenceGap,
@@ -41,6 +42,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Gro
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in, without_claim
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.idempotency import ONCE
 from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_lease
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
@@ -49,6 +51,7 @@ from folkmoot.core.state.applying.answers import INT_MAX, INT_MIN, BadAnswer, ca
 from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.applying.entry_frame import EntryFrame
 from folkmoot.core.state.applying.fencing import check_scope
+from folkmoot.core.state.applying.keyed_writes import KeyedWrites
 from folkmoot.core.state.applying.transactions import (
     TRANSACTION_FAULT_PREFIX,
     Answers,
@@ -105,6 +108,7 @@ class CommandRunner:
         self._directory = directory
         self._changes = changes
         self._limits = limits
+        self._keyed = KeyedWrites(self._context, directory, sessions)
         self._transactions = TransactionRunner(
             self._context,
             directory,
@@ -216,9 +220,9 @@ class CommandRunner:
                         value, size_bytes = carry(value)
                         bytes_free -= size_bytes
                 else:
-                    value, size_bytes = self._apply_slow(
-                        session, operation, remaining, values, errors
-                    )
+                    is_keyed = resource_id == DIRECTORY and operation[1] == ONCE
+                    apply = self._apply_keyed if is_keyed else self._apply_slow
+                    value, size_bytes = apply(session, operation, remaining, values, errors)
                     bytes_free -= size_bytes
                     index = context.index
             except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
@@ -277,13 +281,52 @@ class CommandRunner:
                 answers = self._transactions.do(session, operations, has_policy=has_policy)
             finally:
                 self._context.provisional.end_transaction()
+        return self._conclude(answers, marker, values, errors)
+
+    def _apply_keyed(
+        self,
+        session: Session,
+        marker: list[Any],
+        following: Iterator[list[Any]],
+        values: list[object],
+        errors: list[list[Any]],
+    ) -> tuple[object, int]:
+        """Like `_apply_slow`, for an idempotency key's marker and the write that follows it."""
+        context, index = self._context, self._context.index
+        operations = [*islice(following, marker[2][0])]
+        if (answers := self._keyed.instead(marker, operations)) is not None:
+            return self._conclude(answers, index, values, errors)
+        values.append(None)
+        first, failures, rest = len(values), len(errors), iter(operations)
+        operation = next(rest)
+        context.move_to(index + 1)
+        try:
+            if self._sessions.policy.is_active:
+                self._directory.admit(context, operation)
+            value, size_bytes = self._apply_slow(session, operation, rest, values, errors)
+        except BaseException as error:  # noqa: BLE001 - as in `_run`
+            value, (fields, size_bytes) = None, self._failed(error, operation)
+            errors.append([len(values), *fields])
+        values.append(value)
+        for _ in rest:  # such as the commands of a transaction whose marker was refused
+            errors.append([len(values), *error_fields(NotDone("a key covers only one write"))])
+            values.append(None)
+            context.move_to(context.index + 1)
+        if len(errors) == failures:
+            self._keyed.record(marker, operations, values[first:])
+        return values.pop(), size_bytes
+
+    def _conclude(
+        self, answers: Answers, marker: int, values: list[object], errors: list[list[Any]]
+    ) -> tuple[object, int]:
+        """Pass on the answers of the entries from `marker` on, as `_apply_slow` describes."""
         size_bytes = answers.size_bytes
         for position, error in answers.errors.items():
             fields, error_bytes = carry_error(error)
             errors.append([len(values) + position, *fields])
             size_bytes += error_bytes
         values += answers.values
-        self._context.move_to(marker + len(operations))
+        self._context.move_to(marker + len(answers.values) - 1)
         return values.pop(), size_bytes
 
     def _fail(self, operation: list[Any], error: BaseException) -> CommandError:

@@ -63,6 +63,8 @@ class Lease(Session):
     """The IDs of the sessions that receive the lease's events. Some of them may have ended."""
     is_released: bool = False
     """Whether its holder ended it, so that its grants count as released rather than lost."""
+    is_shared: bool = False
+    """Whether `folkmoot_share_lease` created it, and finds it again by its secret's hash."""
 
     @classmethod
     def new(cls, number: int, secret_hash: bytes, ttl_ms: int, name: str, time: int) -> Lease:
@@ -76,6 +78,7 @@ class Lease(Session):
             *(self.opened_at, self.last_seen, self.origin, self.identity, self.label),
             *(self.expires_at, self.ended, self.early, self.is_released),
             *(list(self.followers), list(self.opened)),
+            *([True] if self.is_shared else []),
         ]
 
     @classmethod
@@ -83,8 +86,8 @@ class Lease(Session):
         """Return the lease that `snapshot` described."""
         lease = cls.new(*data[1:6])
         lease.last_seen, lease.origin, lease.identity, lease.label, lease.expires_at = data[6:11]
-        lease.ended, lease.early, lease.is_released, followers, opened = data[11:]
-        lease.followers = tuple(followers)
+        lease.ended, lease.early, lease.is_released, followers, opened, *shared = data[11:]
+        lease.followers, lease.is_shared = tuple(followers), bool(shared)
         for resource_id in opened:
             resource = lease.opened[resource_id] = resources[resource_id]
             resource.sessions.add(lease.id)
@@ -135,6 +138,8 @@ class LeaseTable:
         self.clock = LeaseClock()
         self.by_number: dict[int, Lease] = {}
         self.by_identity: dict[str, dict[Lease, None]] = {}
+        self.shared: dict[tuple[str, bytes], Lease] = {}
+        """The newest lease with `is_shared`, for each identity and hash of a secret."""
         self._numbers = SortedKeys[int]()
         self._heap: list[tuple[int, int]] = []
 
@@ -157,6 +162,8 @@ class LeaseTable:
         """Add a new or restored lease."""
         self.by_number[lease.id] = lease
         self.by_identity.setdefault(lease.identity, {})[lease] = None
+        if lease.is_shared:
+            self.shared[lease.identity, lease.secret_hash] = lease
         self._numbers.add(lease.id)
         heapq.heappush(self._heap, (lease.expires_at, lease.id))
 
@@ -166,6 +173,8 @@ class LeaseTable:
         del self.by_identity[lease.identity][lease]
         if not self.by_identity[lease.identity]:
             del self.by_identity[lease.identity]
+        if lease.is_shared and self.shared.get((lease.identity, lease.secret_hash)) is lease:
+            del self.shared[lease.identity, lease.secret_hash]
         self._numbers.remove(lease.id)
         if len(self._heap) > 2 * len(self.by_number) + _SMALL:
             self._heap = [(live.expires_at, live.id) for live in self]

@@ -33,6 +33,7 @@ from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.access.usage import WatchTallies
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
+from folkmoot.core.state.idempotency_keys import IdempotencyKeys
 from folkmoot.core.state.leases.table import Lease, LeaseTable
 from folkmoot.core.state.sessions.deadlock import BlockedTasks
 from folkmoot.core.state.sessions.session_limit import Places
@@ -101,6 +102,8 @@ class SessionTable:
         Clients may have seen these indexes as revisions before the restore, but the restored
         cluster never had them. The ranges are recorded from feature level 6.
         """
+        self.keys = IdempotencyKeys()
+        """The idempotency keys of recent writes, which outlive the sessions that sent them."""
         self.policy = Policy()
         """The access rules, tokens and quotas."""
         self.by_identity: dict[str, dict[Session, None]] = {}
