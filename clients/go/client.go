@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	cryptorand "crypto/rand"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -121,12 +122,17 @@ type request struct {
 	method, path  string
 	query, header map[string]string
 	body          any
-	repeatable    bool          // safe to send again if the outcome is unknown, as every GET is
+	key           string        // the Idempotency-Key, which all attempts share
+	repeatable    bool          // safe to send again if the outcome is unknown, as every GET is; other writes get a key
 	timeout       time.Duration // of one attempt
 	invalid       error         // why the request must not be sent
 }
 
-// call sends a request until it succeeds or must not be repeated, and decodes the response.
+// keyRetry is how long a write is retried. The cluster keeps its key for 120 s, and clocks may
+// differ in rate.
+const keyRetry = 100 * time.Second
+
+// call sends a request until it succeeds, is refused or runs out of time, and decodes the response.
 func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	result, _, err := timedCall[T](ctx, c, r)
 	return result, err
@@ -136,6 +142,13 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 func timedCall[T any](ctx context.Context, c *Client, r request) (T, time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+	if r.method != http.MethodGet && !r.repeatable {
+		var key [16]byte
+		if _, err := cryptorand.Read(key[:]); err != nil {
+			return *new(T), time.Time{}, err
+		}
+		r.key, r.timeout = fmt.Sprintf(`"%x"`, key), min(c.timeout, keyRetry)/2
+	}
 	var untrusted certificateErrors
 	unanswered := false
 	for failures := 0; ; failures++ {
@@ -145,12 +158,18 @@ func timedCall[T any](ctx context.Context, c *Client, r request) (T, time.Time, 
 		if !errors.As(err, &e) {
 			return result, sent, err
 		}
+		if r.key != "" && !unanswered && e.Applied == "unknown" {
+			var stop context.CancelFunc
+			ctx, stop = context.WithDeadline(ctx, sent.Add(keyRetry))
+			defer stop()
+		}
 		// A refusal says nothing about an earlier attempt, unless it shows that nothing is held.
 		unanswered = unanswered || e.Applied == "unknown"
-		if unanswered && e.Applied == "no" && !errors.Is(e, ErrHeld) && !errors.Is(e, ErrLost) {
+		settled := r.key == "" && (errors.Is(e, ErrHeld) || errors.Is(e, ErrLost))
+		if unanswered && e.Applied == "no" && !settled {
 			e.Applied = "unknown"
 		}
-		if !temporary(e) || e.Applied != "no" && !r.repeatable || untrusted.persist(c, err) {
+		if !temporary(e) || untrusted.persist(c, err) {
 			return result, sent, err
 		}
 		if !pause(ctx, failures) {
@@ -218,10 +237,12 @@ func (c *Client) open(ctx context.Context, via route, r request) (*http.Response
 	for name, value := range r.query {
 		query.Set(name, value)
 	}
-	var connecting atomic.Bool // a request that fails in this state was not sent
+	// A request that fails before it has had a connection was not sent. The transport may ask for
+	// a second one, because it resends a request that has a key.
+	var asked, connected atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GetConn: func(string) { connecting.Store(true) },
-		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
+		GetConn: func(string) { asked.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
 	})
 	target := via.address.url + r.path + "?" + query.Encode()
 	req, err := http.NewRequestWithContext(ctx, r.method, target, bytes.NewReader(body))
@@ -234,13 +255,16 @@ func (c *Client) open(ctx context.Context, via route, r request) (*http.Response
 	for name, value := range r.header {
 		req.Header.Set(name, value)
 	}
+	if r.key != "" {
+		req.Header.Set("Idempotency-Key", r.key)
+	}
 	req.Header.Set("Prefer", "fail-fast, "+heartbeatPreference)
 	if token := *c.token.Load(); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := via.link.http.Do(req)
 	if err != nil {
-		return nil, r.failure(errors.Unwrap(err), !connecting.Load()) // without the URL's secret ID
+		return nil, r.failure(errors.Unwrap(err), connected.Load() || !asked.Load()) // without the URL's secret ID
 	}
 	if response.StatusCode/100 == 2 {
 		return response, nil

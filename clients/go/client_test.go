@@ -175,12 +175,15 @@ func TestRevokedGrantIsLostAtTheNextRenewal(t *testing.T) {
 	equal(t, problem.Code, "grant_lost")
 }
 
-func TestOnlySafeRequestsAreRepeated(t *testing.T) {
+func TestARepeatedRequestIsAppliedOnce(t *testing.T) {
 	c, name := setup(t)
 	server, mode := proxy(t)
 	mode.Store("/add")
-	_, err := NewCounter(connect(server.URL, gateway), name).Add(ctx, 1)
+	equal(t, must(NewCounter(connect(server.URL, gateway), name).Add(ctx, 1)), 1)
+	unanswered := must(New(Config{URLs: []string{server.URL}, Timeout: 3 * time.Second}))
+	_, err := NewCounter(unanswered, name+"u").Add(ctx, 1)
 	fails(t, err, ErrOutcomeUnknown)
+	equal(t, must(NewCounter(c, name+"u").Get(ctx)), 1)
 	equal(t, must(NewCounter(c, name).Get(ctx)), 1)
 
 	mode.Store("/acquire")
