@@ -15,7 +15,7 @@ LEASE_PATTERN = r"^lease-[1-9][0-9]{0,17}-[0-9a-f]{32}$"
 CodecName = Literal["msgpack", "json", "bytes"]
 Applied = Literal["yes", "no", "unknown"]
 EffectiveSettings = Annotated[
-    dict[str, float | str] | None,
+    dict[str, float] | None,
     Field(description="The resource's actual settings, or null if they could not be read."),
 ]
 

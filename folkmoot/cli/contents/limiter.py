@@ -49,7 +49,8 @@ def limiter(options: Options, action: str, name: str, words: Sequence[str], wait
 
     Each NAME is followed by its limit: rate=, with per= and burst= or, for a quota, with window=
     (day, month or a duration) and timezone=. `take` takes count= permits (default 1) from every
-    NAME or from none, and exits with 75 if it gets none. `refund` needs count= and receipt=.
+    NAME or from none, and exits with 75 if it gets none. `refund` needs count= and receipt=, and
+    counts each time that it is run.
 
     `get` and `take` print, for each NAME: the name, the limit, the permits that remain, the seconds
     until a reset, and the receipt.

@@ -109,7 +109,8 @@ async def refund_permits(
 ) -> None:
     """Return `count` unused permits of an acquisition. Pass the limit that they were taken under.
 
-    A quota takes them back only in the window that issued them.
+    A quota takes them back only in the window that issued them. A repeated request counts again,
+    unless it has an `Idempotency-Key`.
     """
     limiter = call.cluster.rate_limiter(
         name, rate=rate, per=per, burst=burst, window=window, timezone=timezone

@@ -307,13 +307,13 @@ class RateLimiterMachine(ConfigurableMachine):
         """Switch to a caller's limit, and keep counting for the previous one.
 
         A rate that comes into use starts with the permits that other limits count as used, up to
-        its burst. All waiters are served at the rate in effect.
+        its burst. The waiters keep their own rate.
         """
         if config == self.folkmoot_config():
             return
         now = _now(context)
         if not self._quota:
-            self._prepare_waiters(context, config)
+            self._reserve_for_all(context)
             refill_ms = -(-self._accrual(self._burst) // SCALE)
             until = max(now.log + refill_ms, -(-self._next // SCALE))
             bucket = Bucket(self._rate, self._per, self._burst, self._next, now.unix, until)
@@ -342,7 +342,11 @@ class RateLimiterMachine(ConfigurableMachine):
         config = self.folkmoot_validate(RateLimiterMachine if self._quota else _only_rate, changes)
         context.accept()
         had_waiters = bool(self._queue)
-        self._prepare_waiters(context, config)
+        is_slower = config["rate"] * per < rate * config.get("per_ms", 0) * SCALE
+        if had_waiters and (is_slower or config["burst"] < self._burst):
+            # Waiters were queued because the old rate could serve them within their timeouts.
+            # Reserve their permits at that rate before lowering it.
+            self._serve(context, until=self._queue.promised_until)
         self.folkmoot_load_config(config)
         now = context.time * SCALE
         if self._next > now and rate * self._per != per * self._rate:
@@ -457,23 +461,14 @@ class RateLimiterMachine(ConfigurableMachine):
         if (remaining_ms := self._meters.prune(_now(context))) is not None:
             context.set_deadline(_METERS, context.time + remaining_ms)
 
-    def _prepare_waiters(self, context: Context, config: Mapping[str, Any]) -> None:
-        """Reserve at the present rate for the waiters that a new limit would fail."""
-        if not self._queue:
-            return
-        if "per_ms" not in config:  # a quota has no queue, so any waiters beyond these ask again
-            self._serve(context, until=math.inf)
-            context.worked(len(self._queue))
-            while self._queue:
-                session, request, _ = self._queue.first()
-                self._queue.remove(session, request)
-                context.publish(session, ABSENT, [request], keep=True)
-        elif (
-            config["rate"] * self._per < self._rate * config["per_ms"] * SCALE
-            or config["burst"] < self._burst
-        ):
-            # They were queued because this rate could serve them within their timeouts.
-            self._serve(context, until=self._queue.promised_until)
+    def _reserve_for_all(self, context: Context) -> None:
+        """Empty the queue at the present rate. Waiters beyond `SERVED_MAX` must ask again."""
+        self._serve(context, until=math.inf)
+        context.worked(len(self._queue))
+        while self._queue:
+            session, request, _ = self._queue.first()
+            self._queue.remove(session, request)
+            context.publish(session, ABSENT, [request], keep=True)
 
     def _accrual(self, count: int) -> int:
         return int(count * self._per // self._rate)

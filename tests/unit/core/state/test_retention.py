@@ -133,6 +133,8 @@ def present(patch: pytest.MonkeyPatch) -> None:
 class Replayed:
     """A context that only sees whether something is retained."""
 
+    folkmoot_until = 0
+
     def __init__(self, index: int, time: int, session: int) -> None:
         self.index, self.time, self.session = index, time, session
         self.retained = False

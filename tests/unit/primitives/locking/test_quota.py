@@ -54,6 +54,23 @@ async def test_a_fast_rate_does_not_refill_a_slow_one(cluster):
     assert admitted == 3
 
 
+@pytest.mark.parametrize("other", [{"rate": 1, "per": 3600}, {"rate": 1000}, {"rate": 1, "window": 1e6}])
+async def test_waiters_keep_their_rate_when_another_limit_calls(cluster, other):
+    limiter, passed = cluster.rate_limiter("r", rate=1, per=2), []
+
+    async def wait():
+        await limiter.acquire()
+        passed.append(anyio.current_time())
+
+    with anyio.fail_after(60):
+        async with anyio.create_task_group() as tasks:
+            for _ in range(5):
+                tasks.start_soon(wait)
+            await anyio.sleep(1)
+            await count_admitted(cluster.rate_limiter("r", **other), most=1)
+    assert [b - a for a, b in pairwise(passed)] == pytest.approx([2] * 4, abs=0.2)
+
+
 async def test_a_quota_admits_its_rate_in_each_window(cluster):
     quota = cluster.rate_limiter("r", rate=3, window=20)
     await anyio.sleep((await quota.allowance()).reset_after + 0.1)
@@ -86,7 +103,7 @@ async def test_a_calendar_quota_resets_at_local_midnight(cluster):
     quota = cluster.rate_limiter("r", rate=1, window="month", timezone="Asia/Tokyo")
     end = datetime.fromtimestamp((await quota.acquire()).receipt / 1000, ZoneInfo("Asia/Tokyo"))
     assert (end.day, end.hour, end.minute) == (1, 0, 0)
-    assert await quota.settings() == {"rate": 1, "window": "month", "timezone": "Asia/Tokyo"}
+    assert await quota.settings() == {"rate": 1}
     await quota.configure(rate=2)
     assert await count_admitted(quota) == 1
     with pytest.raises(folkmoot.BadCommand, match="configure only its rate"):
