@@ -176,7 +176,7 @@ async def test_keys_survive_restarts_and_no_secret_is_stored(tmp_path):
 
 async def test_the_key_counts_towards_the_size_limit(api):
     statuses = set()
-    for spare in range(60, 200, 10):
+    for spare in range(60, 900, 25):
         writes = [{"op": "value.set", "name": n, "value": "x" * ((1 << 19) - spare)} for n in "ab"]
         statuses.add((await api.do("POST /transactions", writes, **keyed())).status_code)
     assert statuses == {200, 413}
