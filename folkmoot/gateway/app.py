@@ -118,7 +118,7 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
 
     app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:
-        exposed = ["ETag", "Retry-After", "Preference-Applied"]
+        exposed = ["ETag", "Retry-After", "Preference-Applied", "Idempotent-Replayed"]
         return CORSMiddleware(
             app, origins, ["*"], ["*"], allow_credentials=True, expose_headers=exposed
         )

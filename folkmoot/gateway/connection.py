@@ -198,7 +198,8 @@ class Connection(HttpToolsProtocol):
         # applied" for the response to an earlier request.
         if self._unanswered == 0 and not self.transport.is_closing():
             response = problem.response()
-            headers = b"".join(b"%s: %s\r\n" % header for header in response.raw_headers)
+            pairs = *self.server_state.default_headers, *response.raw_headers
+            headers = b"".join(b"%s: %s\r\n" % header for header in pairs)
             head = STATUS_LINE[problem.status] + headers + b"connection: close\r\n\r\n"
             self.transport.write(head + response.body)
         self.transport.close()

@@ -51,7 +51,6 @@ class Dispatcher:
         except Exception as error:
             logger.exception("%s failed", route.name)
             raise problem_of(error) from None
-        response.raw_headers.append((b"cache-control", b"no-store"))
         if call.etag:
             response.raw_headers.append((b"etag", call.etag.encode()))
         if call.is_replayed:

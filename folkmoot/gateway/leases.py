@@ -85,7 +85,7 @@ class Acquisition(Generic[S]):
                 lease, subject = await self._with_own_lease(ttl_s)
             else:
                 with repeatable(applied="no"):
-                    lease = await call.cluster.find_lease(options.lease_id)
+                    lease = call.lease or await call.cluster.find_lease(options.lease_id)
                 subject = await self.obtain(lease, options.wait_s)
             grant = self.detach(subject, lease, ttl_s)
         if time.monotonic() - began > _STALE_SHARE * lease.ttl:

@@ -17,7 +17,6 @@ from folkmoot.gateway.problems import Problem, problem_of
 
 _HEADERS = (
     (b"content-type", b"text/event-stream"),
-    (b"cache-control", b"no-store"),
     (b"x-accel-buffering", b"no"),
 )
 _HEARTBEAT_PREFERENCE = re.compile(rb"(?:^|,) *heartbeat=([1-9]\d{0,3}) *(?:,|$)")

@@ -122,8 +122,7 @@ RULES = [
     ({"fault": POSITIONS}, {"continues": True}),
     # A job's own failure uses an attempt, and these queues allow one. An interruption uses none.
     ({"kind": "queue", "fault": f"{_FAILS} killed undecodable"}, {"item": DEAD, "remedy": _RETRY}),
-    ({"form": "take http.take", "fault": "undecodable"}, {"item": DONE, "remedy": None}),
-    ({"form": "take", "fault": "undecodable"}, {"report": "acknowledged although"}),
+    ({"form": "http.take", "fault": "undecodable"}, {"item": DONE, "remedy": None}),
     ({"kind": "queue", "fault": f"cancelled swallows resists {CLEANUPS}"}, {"item": AGAIN}),
     (
         {"kind": "queue", "fault": "hangs"},

@@ -54,7 +54,9 @@ async def test_a_fast_rate_does_not_refill_a_slow_one(cluster):
     assert admitted == 3
 
 
-@pytest.mark.parametrize("other", [{"rate": 1, "per": 3600}, {"rate": 1000}, {"rate": 1, "window": 1e6}])
+@pytest.mark.parametrize(
+    "other", [{"rate": 1, "per": 3600}, {"rate": 1000}, {"rate": 1, "window": 1e6}]
+)
 async def test_waiters_keep_their_rate_when_another_limit_calls(cluster, other):
     limiter, passed = cluster.rate_limiter("r", rate=1, per=2), []
 
