@@ -172,7 +172,7 @@ _MARKINGS: dict[object, _Marking] = {}
 
 def _marker_for(commands: Sequence[Command]) -> Command | None:
     marking = _MARKINGS.get(asyncio.current_task()) if _MARKINGS else None
-    return marking and marking.key.marker(commands, marking.mode, marking.fence)
+    return None if marking is None else marking.key.marker(commands, marking.mode, marking.fence)
 
 
 async def can_record(cluster: Cluster) -> bool:

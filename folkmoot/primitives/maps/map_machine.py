@@ -711,8 +711,9 @@ class MapMachine(ComputingMachine):
         return session in self._owned
 
     def idle(self) -> bool:
-        """Return whether there is no key, subscription or setting."""
-        return not (self._values or self._subscriptions or self.folkmoot_is_configured)
+        """Return whether there is no key, subscription, computation or setting."""
+        is_used = self._values or self._subscriptions or self._folkmoot_computing
+        return not (is_used or self.folkmoot_is_configured)
 
     def snapshot(self) -> object:
         """Return all keys in order, the subscriptions, the owners, and any settings and history.

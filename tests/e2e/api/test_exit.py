@@ -300,7 +300,7 @@ def test_the_exit_does_not_wait_for_a_failure_that_is_not_being_freed(store):
         done.wait()
         """
     _, errors = run(store[0], "backing off", PRELUDE + FAILING + dedent(text))
-    assert "finalizers" not in errors
+    assert "did not stop" not in errors
 
 
 def test_the_exit_gives_up_on_a_stuck_finalizer_with_a_warning(store):
@@ -316,7 +316,7 @@ def test_the_exit_gives_up_on_a_stuck_finalizer_with_a_warning(store):
             done.wait()
         """
     _, errors = run(store[0], "stuck finalizer", PRELUDE + FAILING + dedent(text))
-    assert "the finalizers of a failed function" in errors
+    assert "did not stop within 0.3 s" in errors
 
 
 WAITING = """

@@ -21,7 +21,6 @@ Below `ARGUMENTS_LEVEL`, and for custom machines, the arguments that created a r
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +33,7 @@ from folkmoot.core.protocol.arguments import (
 )
 from folkmoot.core.protocol.codec_record import without_claim
 from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.resources.session_limits import SessionLimits
 
 if TYPE_CHECKING:
     from folkmoot.core.state.applying.context import EntryContext
@@ -44,40 +44,6 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 Config = Mapping[str, Any]
-_Limits = tuple[tuple[str, Any], ...]
-
-
-class SessionLimits:
-    """The limits that each session's commands carry to one resource."""
-
-    def __init__(self) -> None:
-        self._by_session: dict[int, _Limits] = {}
-        self._sessions: Counter[_Limits] = Counter()
-
-    def __bool__(self) -> bool:
-        return bool(self._by_session)
-
-    def of(self, session: int) -> dict[str, Any]:
-        """Return a session's limits."""
-        return dict(self._by_session.get(session, ()))
-
-    def distinct(self) -> list[dict[str, Any]]:
-        """Return each set of limits once, however many sessions carry it."""
-        return [dict(limits) for limits in self._sessions]
-
-    def set(self, session: int, limits: Config) -> None:
-        """Replace a session's limits. Empty limits remove the session."""
-        if before := self._by_session.pop(session, None):
-            self._sessions[before] -= 1
-            if not self._sessions[before]:
-                del self._sessions[before]
-        if limits:
-            self._by_session[session] = tuple(sorted(limits.items()))
-            self._sessions[self._by_session[session]] += 1
-
-    def snapshot(self) -> list[object]:
-        """Return the limits as plain data."""
-        return [[session, self.of(session)] for session in sorted(self._by_session)]
 
 
 class Arguments:
@@ -129,7 +95,7 @@ class Arguments:
             self._changes.touch_record(resource)
             carried.set(session, limits)
             resource.session_limits = carried or None
-            note_contest(resource)
+            resource.note_contest()
 
     def lower_retention(self, resource: Resource, given: Config) -> str | None:
         """Return a note about the retention in `given` that is below the stored value."""
@@ -187,7 +153,7 @@ class Arguments:
         """Return the configuration with a command's arguments, or None if they change nothing."""
         config = resource.config
         if command in resource.machine.folkmoot_limited:
-            config = _with_limits(resource, limits_in(given))
+            config = resource.config_with(limits_in(given))
         retention = [
             name for name in given if name in RETENTION and given[name] != config.get(name)
         ]
@@ -203,7 +169,7 @@ class Arguments:
         if overrides:
             resource.machine.folkmoot_is_pinned = True
         resource.config, resource.overrides = config, overrides or None
-        note_contest(resource)
+        resource.note_contest()
 
     def _settings(self, resource: Resource, config: Config) -> dict[str, Any]:
         """Return a configuration with its defaults. None stands for a default."""
@@ -237,20 +203,8 @@ def carried_by(operation: list[Any], resource: Resource, session: int) -> Config
     return resource.session_limits.of(session) if resource.session_limits else {}
 
 
-def note_contest(resource: Resource) -> None:
-    """Update `Resource.is_contested`."""
-    carried = resource.session_limits.distinct() if resource.session_limits else ()
-    resource.is_contested = any(_with_limits(resource, one) != resource.config for one in carried)
-
-
 def _takes_arguments(resource: Resource) -> bool:
     return resource.type_name in TYPES_WITH_ARGUMENTS and is_built_in(type(resource.machine))
-
-
-def _with_limits(resource: Resource, limits: Config) -> dict[str, Any]:
-    if limits and resource.machine.folkmoot_has_one_limit:
-        return dict(limits)
-    return {**resource.config, **limits}
 
 
 def _denied(identity: str, resource: Resource, given: Config) -> PermissionDenied:

@@ -29,8 +29,8 @@ from folkmoot.core.state.machine_faults import (
     MachineFault,
     broken,
 )
-from folkmoot.core.state.resources.arguments import SessionLimits, note_contest
 from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
+from folkmoot.core.state.resources.session_limits import SessionLimits
 from folkmoot.transport.codec import pack
 
 UNTRACKED = 1 << 63
@@ -136,8 +136,19 @@ class Resource:
             resource.session_limits = SessionLimits()
             for session, limits in extras["limits"]:
                 resource.session_limits.set(session, limits)
-            note_contest(resource)
+            resource.note_contest()
         return resource
+
+    def config_with(self, limits: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the configuration that the resource has once a command carries these limits."""
+        if limits and self.machine.folkmoot_has_one_limit:
+            return dict(limits)
+        return {**self.config, **limits}
+
+    def note_contest(self) -> None:
+        """Update `is_contested`."""
+        carried = self.session_limits.distinct() if self.session_limits else ()
+        self.is_contested = any(self.config_with(limits) != self.config for limits in carried)
 
     def invalidate_on_change(self, tally: CachedTotal, term: object) -> None:
         """Arrange for one call of `tally.invalidate(term)` before the machine next changes."""
