@@ -12,9 +12,9 @@ Start with `scheduler.py`, then read the tasks:
 - `members.py` reacts to configuration changes, and drives the `membership` package.
 - `limit_survey.py` measures what fills up or expires, and `largest_users.py` finds the cause.
 - `fault_reporter.py` reports failed state machines through the log.
-- `state_comparison.py` detects diverged replicas, and `version_check.py` detects incompatible
-  versions of a custom state machine. `Applier` drives these two, because members must compare their
-  states at the same log index.
+- `state_comparison.py` detects diverged replicas, `result_comparison.py` stops serving a custom
+  resource whose results differ, and `version_check.py` detects incompatible versions of a custom
+  state machine. `Applier` drives these three, because members must compare at the same log index.
 
 Pure: no I/O, no clock, no randomness.
 

@@ -2,9 +2,9 @@
 
 Pure: no I/O, no clock, no randomness.
 
-The comparison writes nothing to the log, and a difference is only reported to operators. The
-exception is a new version of a custom state machine: `version_check.py` stops the server if that
-disagrees with the older version.
+A difference in state is only reported to operators, because the snapshots of a correct machine can
+differ. `result_comparison.py` acts if a custom resource's results differ, and `version_check.py`
+stops the server if a new version of a custom state machine disagrees with the older version.
 
 Log time is divided into *rounds*. After the first batch of a round, which is the same batch on all
 members, each member hashes a *window* of resources in ID order and sends the digests to the others.
@@ -27,9 +27,11 @@ from folkmoot.core.diagnostics.status import ComparisonSection, DifferingResourc
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.result_comparison import ResultComparison
 from folkmoot.core.replica.maintenance.version_check import VersionCheck
 from folkmoot.core.replica.member_frames import DIGEST_BYTES, DIGESTS_MAX, Digests, encode_digests
 from folkmoot.core.replica.ports import Post
+from folkmoot.core.state.machine_faults.votes import Findings
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 
@@ -83,10 +85,11 @@ class StatesDiffer(TraceEvent):
 class StateComparison:
     """Exchanges digests with the other members, and tracks which resources have diverged."""
 
-    def __init__(self, local: LocalMember, post: Post) -> None:
+    def __init__(self, local: LocalMember, post: Post, findings: Findings) -> None:
         self._member = local
         self._post = post
         self.versions = VersionCheck(local, post)
+        self.results = ResultComparison(local, post, findings)
         self.due_at = self._round_at = _next(self._member.multiplexer.time, ROUND_MS)
         """`Applier` calls `take` after each batch whose log time is at least this."""
         self._own: dict[int, Digests] = {}
@@ -126,7 +129,7 @@ class StateComparison:
         self._schedule()
 
     def take(self) -> None:
-        """Run the comparisons that are due after a batch. `VersionCheck` may raise ConfigError."""
+        """Run the comparisons that are due after a batch. May raise ConfigError."""
         self.versions.applied()
         if self._member.multiplexer.time >= self._round_at:
             self._take_round()
@@ -144,7 +147,9 @@ class StateComparison:
         state, members = self._member.multiplexer, self._member.raft.configuration.members
         self._round_at = _next(state.time, ROUND_MS)
         others = sorted(members.keys() - {self._member.node_id})
-        if not others or self._member.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
+        is_behind = self._member.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS
+        self.results.take_round(is_behind=is_behind)
+        if not others or is_behind:
             return  # nobody to compare with, or hashing would slow down catching up
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
         self._skipped_until = {

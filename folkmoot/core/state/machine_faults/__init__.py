@@ -137,8 +137,10 @@ class FinishedEntries:
 class KnownFault(Exception):
     """Raised instead of making a machine call that is known to have failed."""
 
-    def __init__(self, fault: Fault) -> None:
-        super().__init__("known from the log, or marked by an operator")
+    def __init__(
+        self, fault: Fault, why: str = "known from the log, or marked by an operator"
+    ) -> None:
+        super().__init__(why)
         self.fault = fault
 
 

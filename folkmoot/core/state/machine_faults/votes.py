@@ -46,7 +46,8 @@ the record that the call had succeeded.
 
 A machine can also fail to serialize during compaction, which each server runs at a different index.
 The server then names the resource in a FINDINGS entry, and all members try to serialize the machine
-at that entry, so that they reach the same outcome.
+at that entry, so that they reach the same outcome. A FINDINGS entry also breaks the resources on
+whose results no majority agrees (core/replica/maintenance/result_comparison.py).
 
 `core/replica/replica.py` passes in the output of applied batches, and proposes the reports.
 """
@@ -57,7 +58,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import attrs
@@ -98,6 +99,8 @@ REMIND = 10
 """While no majority agrees on a fault, a server repeats its report every REMIND * `retry_s`."""
 STARTUP_INDEX_LEVEL = 8
 """From this feature level, a report of a timeout includes `Found.startup_index`."""
+DIVERGED_LEVEL = 9
+"""From this feature level, members compare results, and a report may have `Found.diverged`."""
 
 Key = tuple[int, int]
 """Identifies a possible machine fault on which servers vote: (log index, resource ID)."""
@@ -110,14 +113,17 @@ def encode_findings(
     faults: Sequence[Fault],
     unsaved: Sequence[int] = (),
     startup_index: int | None = None,
+    diverged: Sequence[int] = (),
 ) -> Group:
     """Encode a server's report on machine faults as a FINDINGS entry.
 
     A `Fault` with an empty error says that the machine did not fail on this server. `unsaved` has
-    the IDs of the resources that the server could not serialize.
+    the IDs of the resources that the server could not serialize, and `diverged` those to break.
     """
     found = [node_id, [fault.pack() for fault in faults], list(unsaved)]
-    if startup_index is not None and any(fault.is_timeout for fault in faults):
+    if diverged:
+        found += [startup_index or 0, list(diverged)]
+    elif startup_index is not None and any(fault.is_timeout for fault in faults):
         found.append(startup_index)
     return Group(Kind.FINDINGS, 1, pack(found))
 
@@ -126,11 +132,11 @@ def decode_findings(payload: bytes) -> Found:
     """Decode a FINDINGS payload. Raises RemoteProtocolError if it is malformed."""
     fields = unpack(payload)
     try:
-        node_id, faults, unsaved, *startup_index = fields
+        node_id, faults, unsaved, *more = fields
         found = [Fault.unpack(fault) for fault in faults]
-        if {int} != {*map(type, [node_id, *unsaved, *startup_index])}:
+        if {int} != {*map(type, [node_id, *unsaved, *more[:1], *chain(*more[1:])])}:
             raise TypeError("a field is of another type")
-        return Found(node_id, found, unsaved, *startup_index)
+        return Found(node_id, found, unsaved, *more)
     except (TypeError, ValueError) as error:
         raise RemoteProtocolError(f"FINDINGS is [node id, faults, resources]: {error}") from error
 
@@ -242,6 +248,8 @@ class Findings:
 
     Each is removed when a FINDINGS entry that names it is applied.
     """
+    _diverged: dict[int, None] = attrs.field(factory=dict)
+    """The IDs of the resources to break because their results differ, until they are broken."""
     _open: set[Key] = attrs.field(factory=set)
     _report_at: float = 0.0
     _remind_at: float = 0.0
@@ -276,6 +284,12 @@ class Findings:
         self._report_at = 0.0
         self._note_quiet()
 
+    def results_differ(self, resource_ids: Iterable[int]) -> None:
+        """Ask all members to break resources on whose results no majority agrees."""
+        self._diverged |= dict.fromkeys(resource_ids)
+        self._report_at = 0.0
+        self._note_quiet()
+
     def applied(
         self, applied: Applied, resources: Mapping[int, Resource], quorums: Quorums
     ) -> None:
@@ -300,6 +314,9 @@ class Findings:
                     # The sender disagrees with the verdict. Repeat this server's vote, because the
                     # sender's log may start after the original one.
                     self._queue_report(key, own)
+        self._diverged = {
+            i: None for i in self._diverged if i in resources and resources[i].fault is None
+        }
         _forget_oldest(self.reports.cases, self._open)
         self._forgotten = max(self._forgotten, _forget_oldest(self._own))
         self._note_quiet()
@@ -310,8 +327,12 @@ class Findings:
         self._open = {key for key in self._open if key[0] > index}
         self._note_quiet()
 
+    @property
+    def _has_news(self) -> bool:
+        return bool(self._unreported or self._unsaved or self._diverged)
+
     def _note_quiet(self) -> None:
-        self.is_quiet = not (self._unreported or self.is_open)
+        self.is_quiet = not (self._has_news or self.is_open)
 
     def _finding(self, theirs: Fault, resources: Mapping[int, Resource]) -> Fault:
         """Return this server's outcome for the entry and resource of the report `theirs`.
@@ -376,7 +397,7 @@ class Findings:
         """Return the entry to propose now, if any. Findings are retried until they are applied."""
         if now < self.deadline():
             return None
-        if not (self._unreported or self._unsaved):
+        if not self._has_news:
             cases = self.reports.cases
             self._unreported = {key: cases[key].votes[self.node_id] for key in self._open}
         self._new = self._new or dict.fromkeys(self._unreported)
@@ -387,18 +408,24 @@ class Findings:
             self._report_at = now + self.retry_s
         self._remind_at = now + REMIND * self.retry_s
         faults, unsaved = [self._unreported[key] for key in keys], list(self._unsaved)
-        return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX], startup_index)
+        diverged = list(islice(self._diverged, FAULTS_MAX))
+        return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX], startup_index, diverged)
 
     def deadline(self) -> float:
         """Return the time at which `next_report` will next return an entry."""
-        if self._unreported or self._unsaved:
+        if self._has_news:
             return self._report_at
         return self._remind_at if self._open else math.inf
 
 
+def is_majority(members: Collection[int], quorums: Quorums) -> bool:
+    """Return whether `members` include a majority of each set of voters."""
+    return all(2 * sum(i in members for i in voters) > len(voters) for voters in quorums)
+
+
 def _agrees(votes: Mapping[int, Fault], fault: Fault, quorums: Quorums) -> bool:
     """Return whether a majority of each set of voters has reported this finding."""
-    return all(2 * sum(votes.get(i) == fault for i in voters) > len(voters) for voters in quorums)
+    return is_majority({i for i, vote in votes.items() if vote == fault}, quorums)
 
 
 def _forget_oldest(table: dict[Key, Any], needed: Collection[Key] = ()) -> int:
