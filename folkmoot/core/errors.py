@@ -165,6 +165,7 @@ class ResourceBroken(CommandError):
     * Raises from a callback such as `on_deadline`, `session_ended`, `cut_subscriptions`,
       `holds_grant` or `idle`, or from its constructor after the configuration was admitted.
     * Is interrupted in a command or callback, because it exceeded `machine_timeout_s`.
+    * Gives results or events on which no majority of the members agrees.
     * Returns a result that is not plain data or is nested more than five levels.
     * Calls `retain` twice, outside a command, under `STATE`, or for more than 2²⁴ items.
     * Supersedes an item that it does not own, or uses a context after its call has returned.

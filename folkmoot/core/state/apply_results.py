@@ -131,6 +131,8 @@ class Found:
     """
     startup_index: int | None = None
     """The reporting server's last log index when it started, if the report includes that."""
+    diverged: list[int] = attrs.field(factory=list)
+    """The IDs of the resources to break, because no majority agrees on their results."""
 
 
 @lazy_attrs.frozen

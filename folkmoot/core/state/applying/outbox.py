@@ -18,6 +18,7 @@ from folkmoot.core.state.applying.context_checks import (
     pack_event,
 )
 from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.result_checksums import ResultChecksums
 from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.work_budget import WorkBudget
@@ -38,6 +39,7 @@ the servers.
 class _Entry(Protocol):
     """The part of `EntryContext` that this module reads."""
 
+    checksums: ResultChecksums
     index: int
     is_first_release: bool
 
@@ -125,6 +127,8 @@ class EventOutbox:
         if self._sessions.leases.by_number or isinstance(targets, (set, frozenset)):
             targets = self._recipients(targets, from_server=from_server)
         reached = self.publications.setdefault(resource_id, [])
+        is_compared = resource.type_name in entry.checksums.types and not from_server
+        earlier = len(reached) if is_compared else 0
         event = b""
         source = KEPT if keep else resource_id
         changes, has_rules = self._changes, self._sessions.policy.is_on and not from_server
@@ -162,6 +166,8 @@ class EventOutbox:
             if skipped:
                 self._budget.mark_refundable(index, resource_id, skipped)
                 self._budget.count_work(skipped)
+        if is_compared and event:
+            entry.checksums.add_event(event, reached[earlier:])
         self._budget.check_limit()
 
     def try_extend(
