@@ -14,6 +14,7 @@ DIRECT_METHODS = (
     *("get", "entry", "contains", "size"),
     *("set", "create", "replace", "get_and_set", "touch", "pop", "delete", "discard"),
     *("add", "get_and_add", "compare_and_set", "put", "publish", "hold", "acquire"),
+    *("acquire_nowait", "allowance"),
 )
 """The async proxy methods that a thread runs itself, or skips, when it bypasses the event loop."""
 

@@ -22,6 +22,7 @@ from folkmoot.sync.grants.classes import (
     Grant,
     put_back_and_exit,
 )
+from folkmoot.sync.runtime.process import this_caller
 from folkmoot.sync.runtime.thread import (
     is_left_behind,
     present_call,
@@ -61,7 +62,7 @@ def call_and_free(function: Callable[[G], R], grant: G) -> R:
         failures, is_lost = counterpart._failures, claim_of(counterpart).ending  # noqa: SLF001
         # For any other error, the loop decides whether the function has failed.
         is_failure = isinstance(error, Exception) and not (is_lost and is_caused_by_loss(error))
-        if failures is not None and is_failure:
+        if failures is not None and is_failure and not is_left_behind(this_caller()):
             failures.log_early(counterpart, error)
         if failures is not None or is_lost:
             _clear_frames(error)

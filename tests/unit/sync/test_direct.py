@@ -84,10 +84,16 @@ def within_one_loan(cluster: folkmoot.sync.Cluster, function: Callable[[int], An
 
 
 ARGUMENTS = {
-    "Map": {"set create replace get_and_set": ("k", 1), "size": (), "": ("k",)},
+    "Map": {
+        "set create replace get_and_set": ("k", 1),
+        "touch": ("k", 600),
+        "size": (),
+        "": ("k",),
+    },
     "Value": {"set create get_and_set": (1,), "": ()},
     "Counter": {"set": (1,), "compare_and_set": (1, 2), "": ()},
     "Set": {"size": (), "": ("k",)},
+    "RateLimiter": {"": ()},
 }
 
 
@@ -95,7 +101,10 @@ ARGUMENTS = {
 def test_each_listed_method_is_one_operation(cluster: folkmoot.sync.Cluster, method: str) -> None:
     kind, name = method.split(".")
     assert name in patches.DIRECT_METHODS
-    proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
+    if kind == "RateLimiter":
+        proxy = cluster.rate_limiter(method, rate=1_000_000)
+    else:
+        proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
     table = ARGUMENTS.get(kind, {"": ("k",)})
     args = next(args for names, args in table.items() if name in names.split() or not names)
     directly(cluster, lambda: getattr(proxy, name)(*args))

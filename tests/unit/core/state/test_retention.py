@@ -190,9 +190,8 @@ def resources_last(patch: pytest.MonkeyPatch) -> None:
 def applied(patch: pytest.MonkeyPatch) -> None:
     def take(self: Restore, items: Items) -> None:
         changes = Changes(self._deadlines)
-        context = EntryContext(
-            self._sessions, self._deadlines, changes, LIMITS, {}, self._directory.arguments
-        )
+        records = self._directory.arguments, self._directory.types.checksums
+        context = EntryContext(self._sessions, self._deadlines, changes, LIMITS, {}, *records)
         fields = (items.indexes, items.times, items.sessions, items.resources, items.operations)
         for context.index, context.time, context.session, resource, (name, args) in zip(
             *fields, strict=True
