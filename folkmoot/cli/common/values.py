@@ -148,7 +148,7 @@ class TypedValues:
         if (kind := "true or false" if _is_truth(typed) else _reads_like(typed)) != "strings":
             raise UsageError(
                 f"the value could be a string or {_KINDS[kind].one}: pass --type text or "
-                "--type json"
+                "--type json, or --type bytes if programs read it as bytes"
             )
 
     def encode_entry(self, typed: bytes, type_: Type | None) -> tuple[bytes, str]:

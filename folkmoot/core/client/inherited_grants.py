@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 
 _VARIABLE = "_FOLKMOOT_GRANTS"
 
 
 def inherited_grants() -> list[tuple[str, int]]:
-    """Return the resource name and the token of each enclosing command's grant."""
-    return [(name, token) for name, token in json.loads(os.environ.get(_VARIABLE) or "[]")]
+    """Return the resource name and the token of each enclosing command's grant.
+
+    A daemon has none: it has left the command's POSIX session, and no command waits for it.
+    """
+    session, grants = json.loads(os.environ.get(_VARIABLE) or "[0, []]")
+    return [(name, token) for name, token in grants if session == _session()]
 
 
 def grant_variables(name: str, token: int) -> dict[str, str]:
     """Return the environment variables for a program that runs under this grant."""
-    grants = json.dumps([*inherited_grants(), (name, token)])
-    return {"FOLKMOOT_TOKEN": str(token), _VARIABLE: grants}
+    grants = [*inherited_grants(), (name, token)]
+    return {"FOLKMOOT_TOKEN": str(token), _VARIABLE: json.dumps([_session(), grants])}
+
+
+def _session() -> int:
+    return 0 if sys.platform == "win32" else os.getsid(0)

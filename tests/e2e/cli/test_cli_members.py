@@ -239,6 +239,8 @@ def test_a_backup_waits_for_a_cluster_that_is_starting(operator: Operator, tmp_p
     url, file = f"folkmoot://{operator.servers.client[1]}", tmp_path / "backup.fm"
     command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "--timeout", "30"]
     command += ["snapshot", "save", str(file)]
+    operator.servers.start(1)  # creates the cluster
+    operator.servers.kill(1)
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
         assert process.stderr is not None

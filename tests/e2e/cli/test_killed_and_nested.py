@@ -83,3 +83,9 @@ def test_a_python_program_that_requests_its_parents_lock_fails(url):
 )
 def test_a_request_that_can_end_is_not_refused(url, line, code):
     assert nested(url, line).returncode == code
+
+
+@on_linux
+def test_a_daemon_waits_for_the_lock_of_its_starter(url):
+    done = nested(url, """lock d sh -c "setsid -f folkmoot lock d echo granted; sleep 5" """)
+    assert (done.returncode, done.stdout) == (0, "granted\n")

@@ -11,6 +11,7 @@ from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.applying.transactions import Plan, TransactionDryRun
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.result_checksums import ResultChecksums
 from folkmoot.core.state.snapshot_freeze import Changes
 
 if TYPE_CHECKING:
@@ -33,7 +34,8 @@ class _DetachedContext(EntryContext):
 class _DryRun(TransactionDryRun):
     def __init__(self, state: Multiplexer, session: Session) -> None:
         deadlines = Deadlines()
-        context = _DetachedContext(state.sessions, deadlines, Changes(deadlines), state.limits, {})
+        changes, records = Changes(deadlines), (state.directory.arguments, ResultChecksums(()))
+        context = _DetachedContext(state.sessions, deadlines, changes, state.limits, {}, *records)
         context.begin_batch(state.index, state.time, Applied(), work_allowance=0)
         context.act_as(session)
         context.set_epoch(state.epoch)

@@ -21,7 +21,7 @@ class Ask(Request):
         world.table.add(self)
 
     def undo(self):
-        self.world.send(Withdraw(self.resource, "withdraw", (self.key,)))
+        self.world.send(Withdraw(self.world.target, "withdraw", (self.key,)))
 
 
 class World:

@@ -117,6 +117,24 @@ async def test_an_expired_job_is_counted_and_reported_but_never_run(cluster, cap
     assert await warnings(cluster) == ["queue 'q' has deleted 1 job(s) that did not start in time"]
 
 
+async def test_a_job_that_has_started_does_not_expire_when_it_is_put_back(cluster):
+    queue = cluster.queue("q")
+    await queue.put("half done", expires=5)
+    task = await queue.obtain()
+    await anyio.sleep(6)
+    await task.put_back()
+    await anyio.sleep(1)
+    assert await queue.get(timeout=1) == "half done"
+
+
+async def test_a_duplicate_without_an_expiry_keeps_the_waiting_job_from_expiring(cluster):
+    queue = cluster.queue("q")
+    first = await queue.put("old", unique="u", expires=5)
+    assert await queue.put("new", unique="u") == first
+    await anyio.sleep(6)
+    assert await queue.get(timeout=1) == "old"
+
+
 def test_a_job_whose_deadline_fires_late_is_neither_run_nor_a_duplicate():
     harness = MachineHarness(QueueMachine, thorough=False)
     first = harness.command(1, "folkmoot_put", b"a", 0, 0, "", "u", 5)
