@@ -25,4 +25,6 @@ def grant_variables(name: str, token: int) -> dict[str, str]:
 
 
 def _session() -> int:
-    return 0 if sys.platform == "win32" else os.getsid(0)
+    if sys.platform == "win32":
+        return 0
+    return os.getsid(0)
