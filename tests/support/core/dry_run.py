@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from folkmoot.core.errors import CommandError
@@ -41,7 +42,10 @@ class _DryRun(TransactionDryRun):
         context.set_epoch(state.epoch)
         context.set_levels(state.levels)
         context.set_unix_offset(state.unix_offset or 0)
-        super().__init__(context, state.directory)
+        directory = copy(state.directory)
+        directory.arguments = copy(directory.arguments)
+        directory.arguments.bind = lambda *_: None  # it would change the real resource's settings
+        super().__init__(context, directory)
         self._trial.time = state.time
 
     def _make(self, reference: list[Any], number: int, pending: int) -> Resource:

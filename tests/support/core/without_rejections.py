@@ -34,7 +34,7 @@ from tests.support.core.histories import LIMITS, REGISTRY, Then, due
 TRACE = "a rejected transaction left a trace"
 """Begins the message of every failed comparison."""
 OMITTED = "rejected transaction left out"
-EXEMPT = "rejected transaction exempt under a bytes quota"
+EXEMPT = "rejected transaction exempt from the comparison"
 
 
 class Outcome(NamedTuple):
@@ -101,9 +101,13 @@ def transactions_of(batch: Batch, outcomes: dict[int, Outcome]) -> Iterator[Tran
 class WithoutRejections:
     """A server that follows `original`, but never sees the transactions that it rejected.
 
-    There is one exemption. A rejected write makes its resource count towards the writer's bytes
-    quota (`Quotas._check_bytes`), and old logs must replay that way. The transactions of an
-    identity with a bytes quota therefore stay in the log. `seen` counts both cases.
+    There are two exemptions, whose transactions stay in the log:
+
+    - A rejected write makes its resource count towards the writer's bytes quota
+      (`Quotas._check_bytes`), and old logs must replay that way.
+    - The arguments of a proxy become the resource's settings even if its write is then rejected.
+
+    `seen` counts the omitted and the exempt transactions.
     """
 
     def __init__(self, original: Multiplexer, seen: Counter[str]) -> None:
@@ -112,6 +116,18 @@ class WithoutRejections:
         self._mux = Multiplexer(REGISTRY, LIMITS)
         self._omitted: set[int] = set()
         """The log indexes of all transactions that were replaced."""
+        self._rebound: set[int] = set()
+        """The log indexes at which arguments changed a resource's settings in `original`."""
+        arguments = original.directory.arguments
+        bind = arguments.bind
+
+        def bind_and_note(context: Any, resource: Any, *rest: Any) -> None:
+            before = resource.config
+            bind(context, resource, *rest)
+            if resource.config != before:
+                self._rebound.add(context.index)
+
+        arguments.bind = bind_and_note
 
     def follow(self, then: Then) -> None:
         """Apply the batch that `original` has just applied, and compare the two servers."""
@@ -119,7 +135,7 @@ class WithoutRejections:
         for transaction in transactions_of(batch, expected):
             if transaction.rejected_at is None:
                 continue
-            if self._has_bytes_quota(transaction.session_id):
+            if transaction.index in self._rebound or self._has_bytes_quota(transaction.session_id):
                 self._seen[EXEMPT] += 1
             else:
                 self._seen[OMITTED] += 1
