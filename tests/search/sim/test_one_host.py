@@ -36,7 +36,7 @@ T = UnsyncedTail
 
 # The function, its correct and its faulty text, the run, and the start of the failure.
 BUGS = {
-    "data is not synced": (T._are_lock_commands, "all(map", "list(map", MIXED, TAIL),
+    "data is not synced": (T._is_covered_group, "all(map", "list(map", MIXED, TAIL),
     "a lease's grant is not synced": (
         T._is_lock_command,
         "acts_for_lease(operation)",
@@ -46,8 +46,8 @@ BUGS = {
     ),
     "a lock_delay is ignored": (
         T._is_covered_lock,
-        "not resource.machine.f",
-        "~resource.machine.f",
+        "resource.machine.folkmoot_may_delay",
+        "False",
         MIXED,
         TAIL,
     ),
@@ -59,7 +59,7 @@ BUGS = {
         TAIL,
     ),
     "waiters need no receipt": (T._is_covered_lock, "resource.sessions", "set()", LOCKS, TAIL),
-    "senders need no receipt": (T._are_lock_commands, "self._is_covered", "bool", LOCKS, TAIL),
+    "senders need no receipt": (T._is_covered_group, "self._is_covered", "bool", LOCKS, TAIL),
     "due deadlines are ignored": (
         T._fits,
         "state.next_deadline()",

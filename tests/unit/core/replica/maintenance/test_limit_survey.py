@@ -33,12 +33,13 @@ OTHER_SETTINGS = {
     "one session or connection": r"session_\w+|\w+_per_client|send_buffer_bytes_max",
     "a buffer that empties by itself": r"(unsent|pending|pending_read)_bytes_max",
 }
-NOT_CLUSTER_WIDE = None
+NOT_CLUSTER_WIDE = EMPTIES_BY_ITSELF = None
 REFUSALS = {
     "replica/serving/access_control.py": [NOT_CLUSTER_WIDE],  # the rate quota
     "state/access/policy_commands.py": ["tokens"],
     "state/access/quotas.py": ["quota_resources"],
     "state/applying/transactions.py": [NOT_CLUSTER_WIDE],
+    "state/idempotency_keys.py": [EMPTIES_BY_ITSELF],
     "state/leases/commands.py": ["leases", NOT_CLUSTER_WIDE],
     "state/multiplexer.py": ["sessions"],
     "state/resources/directory.py": [NOT_CLUSTER_WIDE, "deadlock_claims", NOT_CLUSTER_WIDE],
