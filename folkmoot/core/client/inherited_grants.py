@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import sys
+
+from folkmoot.system.processes import posix_session
 
 _VARIABLE = "_FOLKMOOT_GRANTS"
 
@@ -15,16 +16,10 @@ def inherited_grants() -> list[tuple[str, int]]:
     A daemon has none: it has left the command's POSIX session, and no command waits for it.
     """
     session, grants = json.loads(os.environ.get(_VARIABLE) or "[0, []]")
-    return [(name, token) for name, token in grants if session == _session()]
+    return [(name, token) for name, token in grants if session == posix_session()]
 
 
 def grant_variables(name: str, token: int) -> dict[str, str]:
     """Return the environment variables for a program that runs under this grant."""
     grants = [*inherited_grants(), (name, token)]
-    return {"FOLKMOOT_TOKEN": str(token), _VARIABLE: json.dumps([_session(), grants])}
-
-
-def _session() -> int:
-    if sys.platform == "win32":
-        return 0
-    return os.getsid(0)
+    return {"FOLKMOOT_TOKEN": str(token), _VARIABLE: json.dumps([posix_session(), grants])}

@@ -258,11 +258,10 @@ async def test_another_argument_does_not_recreate_a_deleted_resource(cluster):
     first = cluster.counter("c", bounds=(0, 1))
     second = cluster.counter("c", bounds=(0, 2))
     await first.add()
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(cluster.client.directory.command, "delete", first._resource.resource_id)
-        await anyio.lowlevel.checkpoint()
-        with pytest.raises(folkmoot.ResourceDeleted):
-            await second.add()
+    deletion = cluster.client.directory.send("delete", first._resource.resource_id)
+    with pytest.raises(folkmoot.ResourceDeleted):
+        await second.add()
+    await deletion.wait()
     assert not await cluster.exists("c")
 
 
