@@ -273,7 +273,7 @@ def rate_limiter(resource: Resource) -> Iterator[Part]:
     if limits and all("window_ms" in config or "calendar" in config for config in limits):
         yield _quota(resource)
         return
-    if len(limits) > 1 or resource.effective("folkmoot_reset_settings"):
+    if len(limits) > 1:
         return
     new = Limiter(0, max(resource.settings("rate", 1)), min(resource.settings("per_ms", 1000)))
     part = Part("", [new], str)
@@ -293,6 +293,8 @@ def rate_limiter(resource: Resource) -> Iterator[Part]:
         given, defaults = call.args[0], {"rate": 1, "per_ms": 1000}
         changes = [(name, given[name] or defaults[name]) for name in defaults if name in given]
         part.add(call, _reschedule, *changes)
+    for call in resource.effective("folkmoot_reset_settings"):
+        part.add(call, _reschedule, ("rate", new.rate), ("per_ms", new.per_ms))
     for call in resource.effective("refund", "folkmoot_refund"):
         part.add(call, _reschedule)
     for call in resource.effective(DELETED):

@@ -32,6 +32,8 @@ COMPUTING_COMMANDS = frozenset(
 FAILURE_BYTES_MAX = 256
 _Caller = tuple[int, int]
 """A session and its request."""
+_HISTORY_FIELDS = 3
+"""The length of the base class's `remainder`."""
 
 
 class Computations(WaitList[str]):
@@ -151,17 +153,17 @@ class ComputingMachine(HistoryMachine):
         if not self._folkmoot_computing:
             return history
         callers = [[*caller, key] for caller, key in self._folkmoot_computing.all.items()]
-        return [history, callers]
+        return [*(history or ()), callers]  # nesting the history could exceed the codec's depth
 
     def restore_remainder(self, data: Any) -> None:
         """Load the result of `remainder`."""
         self.has_record = True
-        if data is not None and len(data) == 2:
-            data, callers = data
+        if data is not None and len(data) != _HISTORY_FIELDS:
+            *data, callers = data
             self._folkmoot_computing = Computations()
             for caller in callers:
                 self._folkmoot_computing.add(*caller)
-        if data is not None:
+        if data:
             super().restore_remainder(data)
 
     def _folkmoot_interrupt(self, context: Context, keys: Iterable[str], failure: str = "") -> None:
