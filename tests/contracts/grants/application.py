@@ -22,6 +22,7 @@ import anyio
 import folkmoot
 import folkmoot.node
 import folkmoot.sync
+from folkmoot.primitives.messaging import schedule_jobs
 from folkmoot.sync.runtime import thread
 from tests.contracts.grants.cleanups import CLEANUPS
 from tests.contracts.grants.forms import FORMS
@@ -332,6 +333,8 @@ async def program(h, has_rival):
     if not cell.is_embedded:
         assert await runtime.until(lambda: "waiting" in journal)
     elif has_rival:
+        # The rival stands for another process, so it may give a schedule its own function.
+        schedule_jobs._JOBS.clear()
         await next_waiter(runtime, h.resource, cell.kind, journal)
     await ENDINGS[cell.ending](h)
     journal.note("ended")
