@@ -100,8 +100,10 @@ def test_compute_a_missing_value_once(rig):
         rig.open_gate()
         rig.join(*others)
     rig.join(*rig.processes)
-    survivors = 3 if rig.fault in ("SIGSTOP", "restart") else 2
-    assert journal.values("got") == [recipe.cluster.map("computed").get("key")] * survivors
+    stored = recipe.cluster.map("computed").get("key")
+    # A caller that was overtaken while it was stopped gets its own result, which is not stored.
+    of_victim = {"restart": [stored], "SIGSTOP": [rig.victim.pid]}.get(rig.fault, [])
+    assert journal.values("got") == [stored, stored, *of_victim]
     assert len(journal.values("start")) == (1 if rig.fault == "restart" else 2)
 
 

@@ -10,9 +10,13 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.state.applying import transactions as together_module
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.transport.codec import pack
 from tests.support.core.scratch import Client, Log
 from tests.support.sampling import scaled
 from tests.support.tables import TABLES, drawn
@@ -140,8 +144,13 @@ def test_the_short_way_comes_to_the_same_state(first: str, monkeypatch: pytest.M
 @pytest.mark.rotating
 def test_a_draft_refuses_what_its_machine_would(kind: str) -> None:
     done = 0
-    for seed in range(scaled(10, 20)):
+    for seed in range(scaled(30, 60)):
         twins = Twins((kind, kind), seed)
+        if kind == "rate_limiter":  # it drafts only commands of this level
+            for log in twins.logs:
+                log.batch(
+                    Group(Kind.CONFIGURATION, 1, pack({"levels": {PROGRAM: ARGUMENTS_LEVEL}}))
+                )
         reference, types = twins.references[0], twins.logs[0].mux.directory.types
         new = partial(types.new_machine, kind, reference[3])
         waiting: list[Any] = []
