@@ -108,14 +108,14 @@ def test_a_machine_that_is_not_deterministic_is_found_out(tmp_path: Path) -> Non
         async with folkmoot.open(servers.url) as cluster:
             await cluster.client.resource("total", "test.total").command("add", 5, timeout=10)
 
-    def is_told() -> bool:
-        anyio.run(add)
-        return "'total' is not the same on member" in run("doctor", "--url", servers.url).stdout
+    def is_broken() -> bool:
+        try:
+            anyio.run(add)
+        except folkmoot.ResourceBroken as error:
+            return "its results differed between members" in str(error)
+        return False
 
     with three(tmp_path, "+ __import__('os').getpid()") as servers:
-        wait_until(is_told, 60, 0.05)
-        logs = [one.log_path for one in servers.servers]
-        wait_until(
-            lambda: all("is not the same here and on member" in one.read_text() for one in logs)
-        )
+        wait_until(is_broken, 60, 0.05)
+        assert "'total'" in run("doctor", "--url", servers.url).stdout
         assert is_healthy(servers)
