@@ -12,7 +12,7 @@ RUN apt-get update \
  && apt-get install --yes --no-install-recommends curl \
  && apt-get clean && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 7400 --user-group --home-dir /var/lib/folkmoot folkmoot \
- && install -d -o 7400 -g 7400 -m 0700 /var/lib/folkmoot
+ && install -d -o 7400 -g 7400 -m 0700 /var/lib/folkmoot /certs
 COPY --from=build /opt/folkmoot /opt/folkmoot
 # The data is one level down: the top of a volume may be root's, and have a lost+found.
 # It listens on all addresses: its own name may not resolve yet.

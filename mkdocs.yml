@@ -190,5 +190,4 @@ nav:
           - internals/fuzzing.md
           - internals/mutation-testing.md
           - internals/deployment-tests.md
-          - internals/glossary.md
       - decisions.md

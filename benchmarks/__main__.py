@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.cluster import connections, operations
-from benchmarks.harness import publish, report, secure
+from benchmarks.harness import baseline, report, secure
 from benchmarks.harness.processes import host_settings
 from benchmarks.harness.report import Results
 from benchmarks.harness.systems import (
+    NODES,
     SYSTEMS,
     Folkmoot,
     FolkmootSingle,
@@ -31,7 +32,7 @@ from benchmarks.harness.systems import (
     client_run,
 )
 from benchmarks.harness.workloads import WARM_UP_S
-from folkmoot.system.descriptors import raise_limit
+from folkmoot.runtime.system.descriptors import raise_limit
 
 TRIALS = {
     "memory": operations.memory,
@@ -43,6 +44,8 @@ TRIALS = {
 def supports(system: System, workload: str) -> bool:
     if isinstance(system, FolkmootSingle):
         return workload not in {"W3", "E1a", "E1b", "E2", "E3", *connections.WORKLOADS, *TRIALS}
+    if system.name == baseline.NAME:
+        return workload not in TRIALS
     # ZooKeeper's watches fire once, and can skip changes.
     return not (isinstance(system, ZooKeeper) and workload in {"E2", "E3"})
 
@@ -69,6 +72,9 @@ def record(
     """Run a step, save its result or error, and return whether it succeeded."""
     try:
         row = step()
+        if "leader_us" in row:
+            servers_us = row["leader_us"] + (NODES - 1) * row["follower_us"]
+            row["cpu_us"] = round(servers_us + row["client_us"], 1)
     except Exception as error:
         row = {"error": f"{type(error).__name__}: {error}"}
     shown = ", ".join(f"{key} {value}" for key, value in row.items())
@@ -136,19 +142,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--no-operations", action="store_true", help=f"skip {', '.join(TRIALS)}")
     add("--data", type=Path, help="directory for the servers' data; use a real disk")
     add("--tls", action="store_true", help="use mutual TLS; only for Folkmoot and etcd")
-    add("--publish", action="store_true", help="measure the rows in the docs and rewrite them")
+    baseline.add_option(parser)
     arguments = parser.parse_args()
     if not 0 < arguments.seconds < math.inf or arguments.repeats < 1:
         parser.error("--seconds and --repeats must be positive")
     if arguments.data and not arguments.data.is_dir():
         parser.error(f"--data {arguments.data} is not a directory; create it first")
-    if arguments.publish:
-        if arguments.only or arguments.systems or arguments.no_operations:
-            parser.error("--publish selects its own rows and systems; remove the other selection")
-        if reason := publish.missing():
-            parser.error(f"cannot publish: {reason}")
-        arguments.only, arguments.systems, arguments.tls = publish.ROWS, publish.SYSTEMS, True
-    if arguments.tls and not {*(arguments.systems or ())} <= {*publish.SYSTEMS}:
+    if arguments.tls and not {*(arguments.systems or ())} <= {"folkmoot", "etcd"}:
         parser.error("--tls supports only --systems folkmoot etcd")
     skipped = TRIALS if arguments.no_operations else ()
     arguments.only = [name for name in arguments.only or titles if name not in skipped]
@@ -161,7 +161,7 @@ def main() -> int:
     logging.getLogger("folkmoot").setLevel(logging.ERROR)  # the trials cause outages on purpose
     with ExitStack() as stack:
         directory = tempfile.TemporaryDirectory(prefix="folkmoot-bench-", dir=arguments.data)
-        base = Path(stack.enter_context(directory))
+        base = Path(stack.enter_context(directory)).resolve()
         kinds = stack.enter_context(secure.systems(base)) if arguments.tls else SYSTEMS
         systems = []
         for name in dict.fromkeys(arguments.systems or kinds):
@@ -169,8 +169,13 @@ def main() -> int:
                 print(f"skipping {name}: {reason}", file=sys.stderr)
             else:
                 systems.append(kinds[name](base / name))
-                stack.callback(systems[-1].processes.kill_all)
+        for name, version in stack.enter_context(baseline.using(arguments.baseline)).items():
+            systems.append(kinds["folkmoot"](base / name))
+            systems[-1].name, systems[-1].version = name, version
+        for system in systems:
+            stack.callback(system.processes.kill_all)
         settings = host_settings() | {
+            "benchmark": "cluster",
             "seconds": arguments.seconds,
             "tls": arguments.tls,
             "repeats": arguments.repeats,
@@ -185,8 +190,6 @@ def main() -> int:
         for name in arguments.only:
             if name in TRIALS:
                 run_trial(results, systems, name)
-    if arguments.publish:
-        publish.write(results)
     return int(any("error" in row for row in results.rows if row["system"] == "folkmoot"))
 
 

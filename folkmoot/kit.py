@@ -11,84 +11,48 @@ every server, and a proxy, which applications call. Choose their base classes by
 For anything else, subclass `Machine` directly.
 """
 
-from __future__ import annotations
+from folkmoot.core.errors import BadCommand as BadCommand
+from folkmoot.core.errors import CommandError as CommandError
+from folkmoot.core.errors import ConditionFailed as ConditionFailed
+from folkmoot.core.errors import LimitExceeded as LimitExceeded
+from folkmoot.core.errors import NotHeld as NotHeld
+from folkmoot.core.public_names import export as _export
+from folkmoot.core.state.contract.signature import Between as Between
+from folkmoot.core.state.contract.signature import Count as Count
+from folkmoot.core.state.contract.signature import Key as Key
+from folkmoot.core.state.contract.signature import Milliseconds as Milliseconds
+from folkmoot.core.state.contract.signature import Request as Request
+from folkmoot.core.state.contract.signature import Size as Size
+from folkmoot.core.state.contract.signature import Value as Value
+from folkmoot.core.state.machine import Context as Context
+from folkmoot.core.state.machine import Machine as Machine
+from folkmoot.core.state.machine import QueryContext as QueryContext
+from folkmoot.core.state.machine import RestoreContext as RestoreContext
+from folkmoot.core.state.machine import Retention as Retention
+from folkmoot.core.state.machine import command as command
+from folkmoot.core.state.machine import frees as frees
+from folkmoot.core.state.machine import needs as needs
+from folkmoot.core.state.machine import operates as operates
+from folkmoot.core.state.machine import query as query
+from folkmoot.primitives.base.grant_machine import HeldMachine as HeldMachine
+from folkmoot.primitives.base.grant_machine import SharedMachine as SharedMachine
+from folkmoot.primitives.base.grant_proxy import Entered as Entered
+from folkmoot.primitives.base.grant_proxy import Held as Held
+from folkmoot.primitives.base.grant_proxy import Shared as Shared
+from folkmoot.primitives.base.grant_proxy import held_words as held_words
+from folkmoot.primitives.base.options import ReadOptions as ReadOptions
+from folkmoot.primitives.base.options import WriteOptions as WriteOptions
+from folkmoot.primitives.base.proxy import Proxy as Proxy
+from folkmoot.primitives.base.waiting import Waiting as Waiting
+from folkmoot.primitives.base.waiting_machine import WaitingMachine as WaitingMachine
+from folkmoot.primitives.grants.call_origin import acquires as acquires
+from folkmoot.primitives.grants.guarded_grant import Grant as Grant
+from folkmoot.primitives.grants.guarded_grant import Guarded as Guarded
+from folkmoot.primitives.grants.lease import Lease as Lease
+from folkmoot.primitives.values.encoding import Values as Values
+from folkmoot.primitives.watching.subscription_table import SubscribedMachine as SubscribedMachine
+from folkmoot.primitives.watching.subscription_table import WatchedMachine as WatchedMachine
+from folkmoot.primitives.watching.watch import Resync as Resync
+from folkmoot.primitives.watching.watch import Watch as Watch
 
-from folkmoot.core.errors import BadCommand, CommandError, ConditionFailed, LimitExceeded, NotHeld
-from folkmoot.core.state.contract.signature import (
-    Between,
-    Count,
-    Key,
-    Milliseconds,
-    Request,
-    Size,
-    Value,
-)
-from folkmoot.core.state.machine import (
-    Context,
-    Machine,
-    QueryContext,
-    RestoreContext,
-    Retention,
-    command,
-    frees,
-    needs,
-    operates,
-    query,
-)
-from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
-from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.proxy import Proxy
-from folkmoot.primitives.base.waiting import Waiting
-from folkmoot.primitives.base.waiting_machine import WaitingMachine
-from folkmoot.primitives.grants.call_origin import acquires
-from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
-from folkmoot.primitives.grants.lease import Lease
-from folkmoot.primitives.values.encoding import Values
-from folkmoot.primitives.watching.subscription_table import SubscribedMachine, WatchedMachine
-from folkmoot.primitives.watching.watch import Resync, Watch
-
-__all__ = [
-    "BadCommand",
-    "Between",
-    "CommandError",
-    "ConditionFailed",
-    "Context",
-    "Count",
-    "Entered",
-    "Grant",
-    "Guarded",
-    "Held",
-    "HeldMachine",
-    "Key",
-    "Lease",
-    "LimitExceeded",
-    "Machine",
-    "Milliseconds",
-    "NotHeld",
-    "Proxy",
-    "QueryContext",
-    "ReadOptions",
-    "Request",
-    "RestoreContext",
-    "Resync",
-    "Retention",
-    "Shared",
-    "SharedMachine",
-    "Size",
-    "SubscribedMachine",
-    "Value",
-    "Values",
-    "Waiting",
-    "WaitingMachine",
-    "Watch",
-    "WatchedMachine",
-    "WriteOptions",
-    "acquires",
-    "command",
-    "frees",
-    "held_words",
-    "needs",
-    "operates",
-    "query",
-]
+_export(globals())

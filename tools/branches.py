@@ -1,6 +1,7 @@
 """`python -m tools.branches`: how many branches of the core its unit tests take.
 
-Only tests/unit/core runs: not the simulator, the fuzzers, or anything with real processes.
+The client's sessions and the storage count too. Only the unit tests of `core`, `client`, `server`
+and `runtime` run: not the simulator, the fuzzers, or anything with real processes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from tests.support import sampling
 
 ROOT = Path(__file__).parents[1]
 BUILD = ROOT / "build" / "branches"
-ROOMS = ("raft", "state", "session", "storage", "replica")
+ROOMS = ("core/raft", "core/state", "client/session", "server/storage", "core/replica")
+TESTED = ("core", "client", "server", "runtime")
 SHARE_MIN = 0.95
 
 
@@ -24,8 +26,9 @@ def measure() -> bool:
     """Run the tests, and write coverage.py's report; return whether they have passed."""
     BUILD.mkdir(parents=True, exist_ok=True)
     coverage, data = [sys.executable, "-m", "coverage"], f"--data-file={BUILD / 'data'}"
-    source = "--source=" + ",".join(f"folkmoot/core/{room}" for room in ROOMS)
-    tests = ["-m", "pytest", "-q", "--timeout=300", "tests/unit/core"]  # tracing slows them down
+    source = "--source=" + ",".join(f"folkmoot/{room}" for room in ROOMS)
+    tests = ["-m", "pytest", "-q", "--timeout=300"]  # tracing slows them down
+    tests += [f"tests/unit/{package}" for package in TESTED]
     command = [*coverage, "run", data, source, *tests]
     environment = os.environ | {sampling.VARIABLE: "0"}  # only the seeds that CI runs count
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=sys.stderr)
@@ -39,7 +42,7 @@ def main() -> int:
     has_passed = measure()
     counts = {room: Counter[str]() for room in (*ROOMS, "all")}
     for path, found in json.loads((BUILD / "report.json").read_text())["files"].items():
-        for room in (Path(path).parts[2], "all"):
+        for room in ("/".join(Path(path).parts[1:3]), "all"):
             counts[room]["branches"] += found["summary"]["num_branches"]
             counts[room]["taken"] += found["summary"]["covered_branches"]
     print(f"| package | branches | taken | share (goal {SHARE_MIN:.0%} total) |\n|---|--:|--:|--:|")

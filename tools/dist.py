@@ -134,6 +134,7 @@ class Installation:
         peer, client, admin = (f"127.0.0.1:{port}" for port in free_ports(3))
         command = [str(self._program), "server", "--data-dir=node", "--log-level=error"]
         command += ["--node-id=1", f"--member=1={peer},{client}", f"--set=admin.listen={admin}"]
+        self._run(*command, "--create")
         with subprocess.Popen(command, cwd=self._place, env=ENVIRONMENT) as server:
             try:
                 where = f"--url=folkmoot://{client}", "--timeout=60"

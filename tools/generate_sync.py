@@ -10,8 +10,9 @@ the async method, and a body that calls that method. The return type selects the
     a reader, view or entry    Watch(self._cluster, lambda: self._async.watch())
     a grant's context manager  Guarded(self._cluster, Grant, lambda: self._async.hold(), ...)
 
-`BY_HAND` lists the methods that fit no rule. A name in a signature refers to the blocking class of
-that name if there is one, and otherwise to the same object as in the async module.
+`BY_HAND` lists the methods that fit no rule, and `direct_calls.py` those that may bypass the event
+loop. A name in a signature refers to the blocking class of that name if there is one, and otherwise
+to the same object as in the async module.
 """
 
 from __future__ import annotations
@@ -24,8 +25,10 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
+from folkmoot.core.diagnostics.guessed_names import GUESSES
 from folkmoot.core.diagnostics.usage_hints import blocking_form
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
+from tools.direct_calls import DIRECT, REQUEST_CONDITIONS, REQUESTS
 
 ROOT = Path(__file__).parents[1]
 TARGET = ROOT / "folkmoot" / "sync" / "generated.py"
@@ -36,6 +39,9 @@ CLASSES = {
         for machine in BUILTIN_MACHINES
     },
     "Cluster": "folkmoot.api.cluster",
+    "Membership": "folkmoot.primitives.coordination.group",
+    "Registration": "folkmoot.primitives.coordination.registry",
+    "ResourceHandle": "folkmoot.client.resource",
 }
 GRANTS = {"Grant", "Term", "Task", "Firing"}
 READERS = {"Watch", "Messages", "Consumer", "StateChanges"}
@@ -48,23 +54,25 @@ SYNC_NAMES = {
     "grants.context_managers": ["Entered", "Guarded", "Locks"],
     "grants.exclusive": ["exclusive"],
     "grants.functions": ["call_under"],
-    "grants.obtaining": ["obtain", "obtain_any", "release_through"],
+    "grants.obtaining": ["LockRequest", "obtain", "obtain_any", "release_through"],
     "hand_over": ["HandOver"],
-    "kept": [*KEPT],
+    "kept": ["Kept", "assign_keys", "share_keys"],
     "lease": ["Lease", "async_lease"],
     "map_dict": ["MapDict"],
     "mutex": ["ClusterWithMutexes"],
     "proxy": ["Proxy", "queue_call"],
     "queue_worker": ["Worker", "call_job"],
     "reader": [*READERS],
-    "resource": ["ResourceHandle"],
     "runtime.thread": ["is_in_loop"],
     "special_cases": [
         "DoubleBarrierBase",
         "acquire_lock",
+        "acquire_nowait",
+        "acquire_permits",
         "get_or_compute",
         "hold_lock",
         "modify_key",
+        "next_id",
         "schedule_worker",
     ],
     "transaction": ["Transaction"],
@@ -72,9 +80,16 @@ SYNC_NAMES = {
 }
 """The hand-written names that generated code may use, by module. Ruff removes unused imports."""
 HOMES = {name: f"folkmoot.sync.{module}" for module, names in SYNC_NAMES.items() for name in names}
-OWN_BASES = {"Cluster": "ClusterWithMutexes", "DoubleBarrier": "DoubleBarrierBase"}
-"""The classes that have a hand-written base class of their own."""
+OWN_BASES = {
+    "Cluster": "ClusterWithMutexes",
+    "DoubleBarrier": "DoubleBarrierBase",
+    "Membership": "Kept[_group.Membership[V]], Generic[V]",
+    "Registration": "Kept[_registry.Registration]",
+    "ResourceHandle": "Proxy[_resource.ResourceHandle]",
+}
+"""The blocking base classes of the classes to which `BASES` does not apply."""
 BASES = {
+    "Configurable": "Proxy",
     "Entered": "Entered",
     "Held": "Proxy",
     "Mapped": "Proxy",
@@ -85,14 +100,24 @@ BASES = {
 }
 """Maps each async base class to the blocking base class that replaces it."""
 LEFT_OUT = {
-    "client",  # belongs to the event loop
-    "start",  # ClusterBase has these
-    "close",
-    "state",
-    "is_embedded",
-    "again",
+    "Cluster": {
+        "client",  # belongs to the event loop
+        *("start", "close", "state", "is_embedded", "again"),  # `ClusterBase` has these
+    },
+    "ResourceHandle": {
+        *("name", "cluster"),  # `Proxy` has these
+        *("send", "undo", "listen", "unlisten", "with_arguments"),  # belong to the event loop
+        *("type_name", "resource_id", "session_id"),
+    },
 }
-"""The public members of the async `Cluster` that are not generated."""
+"""The public members of async classes that are not generated."""
+TYPE_REWRITES = [
+    (r"Awaitable\[([^][]+)\]", r"\1"),
+    (r"\bProxy\b", "Proxy[Any]"),
+    (r"\bOwner\b", "Lease"),
+    (r"\bScope\b", "tuple[int, int]"),
+]
+"""The patterns and replacements that adapt an async signature to threads."""
 BY_HAND = {
     "Cluster.exclusive": "exclusive(self.lock, name, key, timeout, skip=skip)",
     "Cluster.hand_over": "HandOver(self, within, timeout)",
@@ -101,16 +126,23 @@ BY_HAND = {
     "Cluster.transaction": "Transaction(self, timeout)",
     "Cluster.wait_any": "obtain_any(self, what, timeout)",
     "Election.campaign": "Campaign(self, value, priority, lease, (on_elected, on_lost))",
+    "Group.assign": "assign_keys(self, ...)",
     "Held.release": "release_through(self, grant)",
+    "IdGenerator.next": "next_id(self, ...)",
     "Lock.acquire": "acquire_lock(self, ...)",
+    "Lock.acquire_nowait": "acquire_nowait(self, ...)",
     "Lock.hold": "hold_lock(self, ...)",
     "Map.get_or_compute": "get_or_compute(self, ...)",
     "Map.modify": "modify_key(self, ...)",
+    "Membership.share": "share_keys(self, ...)",
     "Queue.worker": "Worker(self, function, (concurrency, ttl, grace))",
+    "RateLimiter.acquire": "acquire_permits(self, ...)",
     "Schedule.worker": "schedule_worker(self, ...)",
+    "Semaphore.acquire_nowait": "acquire_nowait(self, ...)",
     "Topic.on_message": (
         "Callback(self.subscribe(since=since, buffer=buffer, follow=follow), function, timeout)"
     ),
+    "Value.modify": 'modify_key(self, "", ...)',
 }
 """The call that implements each method that fits no rule. `...` passes on all arguments unchanged.
 
@@ -128,24 +160,6 @@ FUNCTION_ADAPTERS = {
     "Schedule.run": "call_job(self._cluster, function, Firing, if_undecodable=True)",
 }
 """The expression that converts a method's blocking `function` argument to an async function."""
-DIRECT = {
-    **dict.fromkeys(["Map.set", "Map.create", "Value.set", "Set.add"], "lease is None"),
-    **dict.fromkeys(["Map.delete", "Map.touch", "Map.replace"], "if_value is _UNSET"),
-    "Value.delete": "if_value is _UNSET",
-    "RateLimiter.acquire_nowait": "self._counterpart._takes_at_once",
-    **dict.fromkeys(
-        [
-            *(f"Map.{name}" for name in ("get", "entry", "contains", "size", "pop", "get_and_set")),
-            *(f"Value.{name}" for name in ("get", "entry", "create", "get_and_set")),
-            *(f"Counter.{name}" for name in ("get", "add", "get_and_add", "set")),
-            *("Counter.compare_and_set", "CounterMap.add", "Queue.put", "Topic.publish"),
-            *("Set.discard", "Set.contains", "Set.size"),
-            "RateLimiter.allowance",
-        ],
-        "",
-    ),
-}
-"""The methods that may take the direct path (`folkmoot/sync/direct/calls.py`), and when."""
 QUEUED = {
     *("delete", "delete_many", "delete_prefix", "delete_cursor", "discard", "remove", "clear"),
     *("revoke_lease", "resign", "evict", "break_lock"),
@@ -157,21 +171,6 @@ AS_DICT = '''
         return MapDict(self)
 '''
 """The source of `Map.as_dict()`. The async `Map` lacks it, since `d[key] = x` cannot be awaited."""
-MUTEX_HINTS = {
-    "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()`. For the interface "
-    "of threading.Lock, use `cluster.mutex(name)",
-}
-DICT_HINTS = {
-    "x[key]": "m.as_dict()[key]",
-    "x[key] =": "m.as_dict()[key] = value",
-    "del x[key]": "del m.as_dict()[key]",
-    "in": "key in m.as_dict()",
-    "for": "for key in m.as_dict():",
-    "len": "len(m.as_dict())",
-    "update": "m.as_dict().update(values)",
-    "setdefault": "m.as_dict().setdefault(key, value)",
-    "popitem": "m.as_dict().popitem()",
-}
 DOCSTRING_REWRITES = [
     (r"\b([Aa])n(\s+)(?:(`)async |async\s+(?=context|iterator))", r"\1\2\3"),
     (r"the\s+(block|function)\s+is\s+cancelled", "the grant's `lost` event is set"),
@@ -192,7 +191,8 @@ class Module:
     def __init__(self, name: str) -> None:
         self.name = name
         path = ROOT / (name.replace(".", "/") + ".py")
-        self.tree = ast.parse(path.read_text(encoding="utf-8"))
+        source = path.read_text(encoding="utf-8")
+        self.tree, self.lines = ast.parse(source), source.splitlines(keepends=True)
         self.homes: dict[str, str] = {}
         for node in ast.walk(self.tree):
             if isinstance(node, ast.ImportFrom) and node.module and node.module != "__future__":
@@ -204,6 +204,11 @@ class Module:
     def class_of(self, name: str) -> ast.ClassDef:
         found = [one for one in self.tree.body if isinstance(one, ast.ClassDef)]
         return next(one for one in found if one.name == name)
+
+    def type_ignore(self, node: _FUNCTION) -> str:
+        """Return the `type: ignore` comment that follows a method's opening parenthesis, if any."""
+        rest = self.lines[node.lineno - 1].partition("(")[2]
+        return rest if rest.startswith("  # type: ignore") else ""
 
 
 def _defined(node: ast.stmt) -> Iterator[str]:
@@ -222,7 +227,8 @@ class Writer:
         self.imports: dict[str, str] = {
             "tzinfo": "datetime",
             **HOMES,
-            "instead": "folkmoot.core.diagnostics.usage_hints",
+            "answers_guesses": "folkmoot.core.diagnostics.usage_hints",
+            "refuses_with": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
         self.typing = {"Any", "Generic", "TypeVar", "Unpack", "overload", "ParamSpec"}
@@ -241,7 +247,7 @@ class Writer:
             "from __future__ import annotations",
             "",
             f"from typing import {', '.join(sorted(self.typing))}",
-            "from collections.abc import Awaitable, Callable, Iterable, Mapping",
+            "from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping",
             *(
                 f"from {package} import {name} as _{name}"
                 for package, _, name in (home.rpartition(".") for home in CLASSES.values())
@@ -282,17 +288,19 @@ class Writer:
         method_names = {
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
-        hints = _hints(name, node, is_entered="__aenter__" in method_names)
-        hints |= {"Map": DICT_HINTS, "Lock": MUTEX_HINTS}.get(name, {})
+        hints = _hints(node, is_entered="__aenter__" in method_names)
         lines = [
-            f"@instead({_literal(hints)})\nclass {name}({base}):",
+            f"{hints}class {name}({base}):",
             _indented(_docstring(node, 4)),
         ]
+        owners = {own_base, *(owner.name for owner, _ in family)}
+        if direct := [one.split(".")[1] for one in DIRECT if one.split(".")[0] in owners]:
+            lines.append(f"    _direct_names = frozenset({sorted(direct)})")
         lines += [derived] if derived else []
         if name == "Map":
             lines.append(AS_DICT)
         # `configuration` is only for the async cluster, which calls it to create a proxy.
-        left_out = LEFT_OUT if name == "Cluster" else {"configuration"}
+        left_out = LEFT_OUT.get(name, {"configuration"})
         written: set[str] = set()
         for owner, owner_module in family:
             methods = [one for one in owner.body if isinstance(one, _FUNCTION)]
@@ -315,14 +323,13 @@ class Writer:
         returned = ast.unparse(node.returns) if node.returns else "None"
         if f"{owner}.{node.name}" == "Election.run":
             returned = "R"
-        arguments, returned = (
-            re.sub(r"\bProxy\b", "Proxy[Any]", re.sub(r"Awaitable\[([^][]+)\]", r"\1", text))
-            for text in (ast.unparse(node.args), returned)
-        )
+        arguments = ast.unparse(node.args)
+        for old, new in TYPE_REWRITES:
+            arguments, returned = re.sub(old, new, arguments), re.sub(old, new, returned)
         for name in re.findall(r"(?<![.\w])[A-Za-z_]\w*", f"{arguments} {returned}"):
             self.need(name, module)
         lines = [f"@{one}" for one in decorators]
-        lines.append(f"def {node.name}({arguments}) -> {returned}:")
+        lines.append(f"def {node.name}({module.type_ignore(node)}{arguments}) -> {returned}:")
         if "overload" in decorators:
             return "\n".join([*lines, "    ..."])
         lines.append(_indented(_docstring(node, 8)))
@@ -330,6 +337,11 @@ class Writer:
         if body is None:
             if node.name in QUEUED:
                 lines += self.queued(owner, node, returned)
+            if (owner, node.name) == (
+                "Queue",
+                "put",
+            ):  # resumes workers while the program exits
+                lines.append("    self._session.process.note_write(self.name)")
             lines.append("    " + self.body(owner, node, returned))
         else:
             body = body.replace("...", ", ".join(_arguments(node.args)))
@@ -351,7 +363,7 @@ class Writer:
         if "property" in [ast.unparse(one) for one in node.decorator_list]:
             return f"return self._async.{node.name}"
         if owner == "Cluster":
-            if kind in (*CLASSES, "Locks", "ResourceHandle"):
+            if kind in (*CLASSES, "Locks"):
                 return f"return {kind}(self, lambda cluster: cluster.{called})"
             async_call = f"self.session().cluster.{called}"
             if kind == "Lease":
@@ -365,15 +377,20 @@ class Writer:
         if kind == "Guarded":
             grant = returned.partition("[")[2][:-1].partition("[")[0]
             title = f'f"{{self!r}}.{node.name}()"'
-            return f"return Guarded({cluster_source}, {grant}, lambda: {async_call}, {title})"
+            make = f"lambda: {async_call}, {title}{_request(owner, node)}"
+            return f"return Guarded({cluster_source}, {grant}, {make})"
         if kind in GRANTS:
-            return f"return obtain({cluster_source}, {kind}, lambda: {async_call})"
+            ask = f"lambda: {async_call}{_request(owner, node)}"
+            return f"return obtain({cluster_source}, {kind}, {ask})"
         assert isinstance(node, ast.AsyncFunctionDef), f"no rule for {owner}.{node.name}"
+        result = "" if returned == "None" else "return "
         if (condition := DIRECT.get(f"{owner}.{node.name}")) is not None:
             condition = condition and f", is_simple={condition}"
-            proxy = 'cast("_counter_map.CounterMap", proxy)' if owner == "CounterMap" else "proxy"
-            return f"return self._run_method(lambda proxy: {proxy}.{called}{condition})"
-        return f"{'return ' if returned != 'None' else ''}{run}(lambda: {async_call})"
+            proxy = (
+                f'cast("{_DERIVED_TYPES[owner]}", proxy)' if owner in _DERIVED_TYPES else "proxy"
+            )
+            return f"{result}self._run_method(lambda proxy: {proxy}.{called}{condition})"
+        return f"{result}{run}(lambda: {async_call})"
 
     def need(self, name: str, module: Module) -> None:
         """Record the import or type variable that a name in a signature needs, if any."""
@@ -388,6 +405,8 @@ class Writer:
             self.imports[name] = home
 
 
+_DERIVED_TYPES = {"CounterMap": "_counter_map.CounterMap", "SortedMap": "_sorted_map.SortedMap[V]"}
+"""The async classes of the proxies that inherit from another primitive's."""
 _DERIVED = """
     @property
     def _async(self) -> {0}:
@@ -408,22 +427,13 @@ def _class_and_bases(node: ast.ClassDef, module: Module) -> Iterator[tuple[ast.C
 _FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def _hints(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]:
-    """Return the usage hints of a class's `@instead` decorator, without `async` and `await`."""
-    decorator = next(one for one in node.decorator_list if ast.unparse(one).startswith("instead("))
-    assert isinstance(decorator, ast.Call), f"{name}: instead({{...}}) is needed"
-    forms: dict[str, str] = ast.literal_eval(decorator.args[0])
-    omitted = {"async with", "with"} if is_entered else {"async with"}
-    return {one: blocking_form(form) for one, form in forms.items() if one not in omitted}
-
-
-def _literal(hints: dict[str, str]) -> str:
-    """Return the source of a table of hints. The formatter joins the pieces that fit on a line."""
-    items = (
-        f"{mistake!r}: " + " ".join(map(repr, textwrap.wrap(form, 66, drop_whitespace=False)))
-        for mistake, form in hints.items()
-    )
-    return "{" + ", ".join(items) + "}"
+def _hints(node: ast.ClassDef, *, is_entered: bool) -> str:
+    """Return the decorators that give a class its usage hints, without `async` and `await`."""
+    source = "@answers_guesses\n" if node.name in GUESSES else ""
+    for one in node.decorator_list:
+        if isinstance(one, ast.Call) and ast.unparse(one.func) == "refuses_with" and not is_entered:
+            source += f"@refuses_with({blocking_form(ast.literal_eval(one.args[0]))!r})\n"
+    return source
 
 
 def _arguments(parameters: ast.arguments) -> list[str]:
@@ -442,6 +452,15 @@ def _passed(owner: str, node: _FUNCTION) -> str:
     function = FUNCTION_ADAPTERS.get(f"{owner}.{node.name}", "function")
     conversions = CONVERSIONS | {"function": function}
     return ", ".join(conversions.get(one, one) for one in _arguments(node.args))
+
+
+def _request(owner: str, node: _FUNCTION) -> str:
+    """Return the last argument of `obtain` or `Guarded`, if the thread may send the acquisition."""
+    if (fields := REQUESTS.get(f"{owner}.{node.name}")) is None:
+        return ""
+    names = [one.arg for one in (*node.args.args, *node.args.kwonlyargs)]
+    condition = " and ".join(REQUEST_CONDITIONS[one] for one in names if one in REQUEST_CONDITIONS)
+    return f", LockRequest(self, {fields}) if {condition} else None"
 
 
 def _docstring(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, indent: int) -> str:

@@ -16,7 +16,7 @@ from xml.etree import ElementTree
 GROUPS = {
     "quick": [],
     "stopping": [
-        "tests/unit/core/cancellation",
+        "tests/unit/runtime/cancellation",
         "tests/unit/primitives/grants",
         "tests/contracts/grants",
         "tests/search/stops",

@@ -150,15 +150,17 @@ NOTES = {
     "primitives/set.md": f"{_LIKE_A_MAP} too, with each element counting as a key.",
     "primitives/sorted_map.md": f"{_LIKE_A_MAP}.",
     "primitives/tree.md": f"{_LIKE_A_MAP} too, with each path counting as a key.",
-    "primitives/map.md": (
-        "The number of keys is limited only by [memory](../capacity.md#server-size). Keys and "
-        "values have the\n[general size limits](../limits.md#sizes-and-counts), and the arguments "
-        "of `set_many()`, `get_many()` or `delete_many()`\nmust fit in one request."
-    ),
+    "primitives/map.md": "The number of keys is limited by [memory](../capacity.md#server-size).",
     "leases.md": "A [quota](access.md#quotas) can limit the leases of each identity.",
     "transactions.md": "All operations must fit in [one request](limits.md#sizes-and-counts).",
 }
-"""The text below a table, for pages that need more than a link to the general limits."""
+"""The text below a table, for pages that have more to say."""
+
+
+def _shown(limit: int | str) -> str:
+    if limit == 2**63 - 1:
+        return "2⁶³ − 1"
+    return f"{limit:,}" if isinstance(limit, int) else limit
 
 
 def with_limits(page: str, text: str) -> str:
@@ -166,12 +168,9 @@ def with_limits(page: str, text: str) -> str:
     if page not in PAGES:
         return text
     general = "[general size limits](../limits.md#sizes-and-counts)"
-    rows = [
-        (name, f"{limit:,}" if isinstance(limit, int) else limit)
-        for name, limit in PAGES[page].items()
-    ]
-    note = NOTES.get(page, f"The {general} apply too." if rows else f"Only the {general} apply.")
-    body = f"{table(('Limit', 'Maximum'), rows)}\n{note}" if rows else note
+    rows = [(name, _shown(limit)) for name, limit in PAGES[page].items()]
+    note = NOTES.get(page, "" if rows else f"Only the {general} apply.")
+    body = f"{table(('Limit', 'Maximum'), rows)}\n{note}".rstrip() if rows else note
     block = f"{START}\n\n{body}\n\n{END}"
     if START not in text:
         return f"{text}\n## Limits\n\n{block}\n"

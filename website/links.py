@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import folkmoot
+from folkmoot.core.public_names import defining_module
 
 _PACKAGE_PARENT = Path(folkmoot.__file__).parents[1]
 
@@ -62,4 +63,6 @@ def _source_file(name: str) -> Path:
             raise ValueError(f"the manual refers to help({name}), which does not exist")
         return Path(spec.origin)
     value = pkgutil.resolve_name(name)
+    if isinstance(value, type):
+        value = pkgutil.resolve_name(defining_module(value))
     return Path(inspect.getfile(inspect.unwrap(getattr(value, "fget", value))))

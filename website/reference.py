@@ -6,11 +6,13 @@ mkdocstrings directives, so this module does not need MkDocs.
 
 from __future__ import annotations
 
+import ast
 import enum
 import inspect
 import json
 import pkgutil
 from importlib import import_module
+from pathlib import Path
 from types import UnionType
 from typing import Any, NamedTuple, Union, get_origin, is_typeddict
 
@@ -20,6 +22,7 @@ import folkmoot
 import folkmoot.integrations
 from folkmoot import kit
 from folkmoot.core.diagnostics.internal_members import internal_members
+from folkmoot.core.public_names import defining_module
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
 MODULES = ("folkmoot", "folkmoot.sync", "folkmoot.kit", "folkmoot.testing", "folkmoot.admin")
@@ -28,6 +31,13 @@ PRIMITIVES = {
     for machine in sorted(BUILTIN_MACHINES, key=lambda machine: machine.type_name)
 }
 """The proxy module of each type."""
+HOMES = {
+    alias.name: f"folkmoot.{statement.module}"
+    for statement in ast.parse(Path(folkmoot.__file__ + "i").read_text("utf-8")).body
+    if isinstance(statement, ast.ImportFrom)
+    for alias in statement.names
+}
+"""The module that defines each name of `folkmoot`."""
 TITLES = {
     "cluster": "Cluster and transactions",
     "shared": "Grants, watches and options",
@@ -48,9 +58,8 @@ PAGE_OF_MODULE = {
     "primitives": "shared",
     "core.config": "settings",
     "core.state": "machines",
-    "core.client.resource": "machines",
-    "node": "server",
-    "admin": "server",
+    "client.resource": "machines",
+    "server": "server",
     "testing": "testing",
     "history": "history",
 }
@@ -143,7 +152,7 @@ def entries() -> list[Entry]:
         names += [
             (module, name)
             for name, value in vars(import_module(module)).items()
-            if _is_record(value) and value.__module__ == module and not name.startswith("_")
+            if _is_record(value) and defining_module(value) == module and not name.startswith("_")
         ]
     found: dict[tuple[str, int], Entry] = {}
     for module, name in names:
@@ -215,9 +224,10 @@ def _page(entry: Entry) -> str:
         return "errors"
     if entry.module == "folkmoot.kit" and entry.name not in SHARED_WITH_KIT:
         return "machines"
-    home = getattr(entry.value, "__module__", entry.module) + "."
+    is_defined = hasattr(entry.value, "__module__")
+    home = (defining_module(entry.value) if is_defined else entry.module) + "."
     if get_origin(entry.value) in (Union, UnionType) and entry.module == "folkmoot":
-        home = folkmoot._HOMES[entry.name] + "."  # noqa: SLF001 - a union does not know its module
+        home = HOMES[entry.name] + "."  # a union does not know its module
     matches = (
         page for name, page in PAGE_OF_MODULE.items() if home.startswith(f"folkmoot.{name}.")
     )

@@ -13,9 +13,9 @@ import anyio
 import yaml  # noqa: TID251 - the alert rules are a file of this repository
 
 import folkmoot
-from folkmoot.admin.metrics import families
 from folkmoot.core import config
 from folkmoot.core.diagnostics.limits import LIMITS
+from folkmoot.server.admin.metrics import families
 from folkmoot.settings.config_sources import SETTINGS
 
 ALERTS = Path(__file__).parent.parent / "deploy/monitoring/alerts.yml"

@@ -23,7 +23,7 @@ from benchmarks.harness import secure
 from benchmarks.harness.processes import client_process, cpu_s, rss_mib
 from benchmarks.harness.report import NAMES, figure, line
 from benchmarks.harness.systems import NODES, SYSTEMS, Etcd, System
-from folkmoot.system.descriptors import raise_limit
+from folkmoot.runtime.system.descriptors import raise_limit
 
 WORKERS_PER_PROCESS = {"folkmoot": 10_000, "etcd": 5_000}
 """Limited by file descriptors: etcd's client connects to every server."""

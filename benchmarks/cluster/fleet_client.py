@@ -16,8 +16,8 @@ import time
 from functools import partial
 
 from benchmarks.harness.herd import Call, Client, Herd
+from folkmoot.client.session.pipeline import Command
 from folkmoot.core.config import ClientConfig, TlsConfig
-from folkmoot.core.session.pipeline import Command
 
 JOINS_PER_S = 1000
 TLS_JOINS_PER_S = 200

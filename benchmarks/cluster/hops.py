@@ -46,7 +46,7 @@ HOPS = [
 
 def note_everything(notes: Notes) -> None:
     """Have this process note what its links and its disk do."""
-    from folkmoot.core.storage.disk.files import DirectoryFiles
+    from folkmoot.server.storage.disk.files import DirectoryFiles
     from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 
     def noting(method: Callable[..., Any], before: str, after: str = "") -> Callable[..., Any]:

@@ -1,6 +1,9 @@
 """`python -m benchmarks.cluster.load`: too much work, too many clients, and clients that misbehave.
 
 Each trial has three new servers with fsync and default settings. Exits with 1 if a goal is missed.
+
+`--scale` multiplies the durations, and the numbers of TLS clients, watchers and events in the
+output's titles. One process performs all client handshakes.
 """
 
 from __future__ import annotations
@@ -27,11 +30,11 @@ from benchmarks.harness.herd_writers import Writers
 from benchmarks.harness.processes import rss_mib
 from benchmarks.harness.vitals import ClientVitals, HerdVitals, server_figures
 from benchmarks.harness.workloads import VALUE
-from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.client.url import addresses_of
 from folkmoot.core.config import ClientConfig, TlsConfig
-from folkmoot.system.descriptors import raise_limit
+from folkmoot.runtime.system.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
 BUSY_LOOP = """

@@ -5,6 +5,9 @@ restart would hide a leak. The load is paced, so that each part of the run has t
 Exits with 1 if an acknowledged increment or job is missing, a replay misses a change, a token
 falls, a server ends by itself, the use of a resource grows, or the cluster ends up slower than a
 new one.
+
+The second table has the medians of each sixth of the run, with the memory, descriptors and disk of
+server 1. The third compares the soaked cluster with a new one, over 15 pairs of rounds.
 """
 
 from __future__ import annotations

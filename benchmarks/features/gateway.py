@@ -24,8 +24,8 @@ import folkmoot.sync
 from benchmarks.harness import report
 from benchmarks.harness.processes import busy_percent, processor_name, rss_mib
 from benchmarks.harness.systems import NODES, Etcd, Folkmoot, missing_go, wait_for
-from folkmoot.system.descriptors import raise_limit
-from folkmoot.transport.address import parse_address
+from folkmoot.core.protocol.address import parse_address
+from folkmoot.runtime.system.descriptors import raise_limit
 
 CONNECTIONS = 64
 STREAMS = 1000

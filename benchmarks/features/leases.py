@@ -23,7 +23,7 @@ from pathlib import Path
 import anyio
 
 import folkmoot
-from benchmarks.harness.processes import rss_mib
+from benchmarks.harness.processes import cpu_s, rss_mib
 from benchmarks.harness.workloads import VALUE
 from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
@@ -48,12 +48,6 @@ async def main():
             print(flush=True)
 anyio.run(main)
 """
-
-
-def cpu_s(pid: int) -> float:
-    """Return the CPU time of a process's threads, more precisely than in clock ticks."""
-    stats = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(one.read_text().split()[0]) for one in stats) / 1e9
 
 
 @contextmanager

@@ -274,6 +274,7 @@ def _first_bytes(message: bytes, wanted: int) -> bytes:
 
 ADAPTERS: dict[str, type[Any]] = {
     "folkmoot": FolkmootAdapter,
+    "folkmoot-baseline": FolkmootAdapter,
     "folkmoot-single": FolkmootAdapter,
     "etcd": EtcdAdapter,
     "zookeeper": ZooKeeperAdapter,

@@ -1,6 +1,6 @@
 """Thousands of clients in one thread: the real session core on plain sockets (Linux only).
 
-`core/session/session.py` makes every decision of a real client: when to send a keep-alive, which
+`client/session/session.py` makes every decision of a real client: when to send a keep-alive, which
 server to try, and when a session is lost. This module replaces only the tasks and the event loop
 around it. The clients run only inside `Herd.until`.
 """
@@ -20,16 +20,16 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from folkmoot.core.client.resource import OVERLOAD_SHARE
+from folkmoot.client.resource import OVERLOAD_SHARE
+from folkmoot.client.session.effects import StateChange
+from folkmoot.client.session.pipeline import Command
+from folkmoot.client.session.resources import Target
+from folkmoot.client.session.session import SessionClient
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.session.effects import StateChange
-from folkmoot.core.session.pipeline import Command
-from folkmoot.core.session.resources import Target
-from folkmoot.core.session.session import SessionClient
+from folkmoot.core.protocol.address import parse_address
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.types import ConnectionState
-from folkmoot.transport.address import parse_address
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tls import Tls
 
 CHECK_S = 0.05
@@ -72,7 +72,7 @@ class Client:
         self._is_served = False
 
     def issue(self, call: Call, timeout_s: float | None = None) -> None:
-        """Send a command. A timeout follows the rules of `Call` in `core/client/resource.py`."""
+        """Send a command. A timeout follows the rules of `Call` in `client/resource.py`."""
         now = time.monotonic()
         self.core.issue(call)
         if timeout_s is not None:

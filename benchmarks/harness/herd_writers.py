@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from benchmarks.harness.herd import Call, Herd
-from folkmoot.core.session.pipeline import Command
+from folkmoot.client.session.pipeline import Command
 
 VALUES = {f"k{number}": b"v" * 20 for number in range(200)}
 """Many keys in each write, so that the servers reach their limit long before the clients."""

@@ -10,6 +10,7 @@ import platform
 import re
 import subprocess
 import sys
+import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,7 +20,6 @@ from pathlib import Path
 from folkmoot.cli.local.ports import HOST as HOST
 from folkmoot.cli.local.ports import free_ports as free_ports
 
-_TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -103,8 +103,8 @@ class Processes:
 
 
 def cpu_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS
+    """Read a process's CPU clock, which is more precise than the ticks in /proc."""
+    return time.clock_gettime(~pid << 3 | 2)  # the ID that clock_getcpuclockid() returns on Linux
 
 
 def processor_name() -> str:
@@ -123,6 +123,14 @@ def busy_percent(seconds: float = 0.5) -> int:
     return max(0, round(100 * (1 - (idle_s() - before) / seconds)))
 
 
+def python_build() -> str:
+    # Debian's sysconfig describes its shared library, and not the executable, which has PGO.
+    if "deb_system" in sysconfig.get_scheme_names():
+        return "Debian's build"
+    has_pgo = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+    return "built with PGO" if has_pgo else "built without PGO"
+
+
 def host_settings() -> dict[str, object]:
     """Describe the conditions of a run that starts now."""
     return {
@@ -131,6 +139,7 @@ def host_settings() -> dict[str, object]:
         "processor": processor_name(),
         "busy_percent": busy_percent(),
         "python": platform.python_version(),
+        "build": python_build(),
         "uvloop": find_spec("uvloop") is not None,
     }
 

@@ -1,6 +1,6 @@
-"""Rewrite the performance figures in the docs from saved runs.
+"""Add saved runs to benchmarks/results/published, and rewrite the figures in the docs from there.
 
-Rows in later files replace those in earlier ones, so a failed row can be measured again alone.
+A run replaces the workloads that it completed. The others keep their own figures and conditions.
 """
 
 from __future__ import annotations
@@ -9,145 +9,204 @@ import argparse
 import decimal
 import re
 import sys
-from collections.abc import Iterable
-from functools import reduce
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from benchmarks.harness import chart, report
-from benchmarks.harness.report import Results
-from benchmarks.harness.systems import Etcd, missing_go
+from benchmarks.harness import report
+from benchmarks.harness.report import NAMES, Results
 
 ROOT = Path(__file__).parents[2]
-PUBLISHED = report.RESULTS / "published.json"
-PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
-PUBLISHED_SLOW_SYNC = report.RESULTS / "slow-sync.json"
-PUBLISHED_WEB_REQUESTS = report.RESULTS / "web-requests.json"
-PUBLISHED_EVENTS = report.RESULTS / "events.json"
-SYSTEMS = ["folkmoot", "etcd"]
-GROUPS = {
-    "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C64c", "C500w"],
-    "One request at a time, against etcd's Python client": ["W1", "R1", "L1", "E1a"],
-    "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
+PUBLISHED = report.RESULTS / "published"
+TLS, SLOW_SYNC = "+tls", "+slow-sync"
+"""A published row is named after its workload, and after these options of its run."""
+
+ONE_HOST = {
+    "mutex": ["redis-unsynced", "postgresql", "filelock"],
+    "lock": ["redis-unsynced"],
+    "semaphore": ["redis-unsynced"],
+    "example": ["redis-pair", "redis-default"],
+    "example" + SLOW_SYNC: ["redis-pair", "redis-default"],
+    "set": ["redis-synced", "postgresql"],
+    "get": ["redis-synced"],
+    "get-new-proxy": ["redis-synced"],
+    "cache-hit": ["redis-synced"],
+    "quota": ["redis-synced"],
+    "workers-lock": ["redis-unsynced"],
+    "script-closed": ["redis-unsynced"],
+    "web-lock": ["redis"],
+    "web-contended": ["redis", "redis-polling"],
+    "watchers-100": ["etcd", "redis"],
+    "watchers-1000": ["etcd", "redis"],
+}
+"""The rows of the comparison's first table, and their peers."""
+CLUSTER = {
+    row: ["etcd"]
+    for row in (
+        *(name + TLS for name in ("C64w", "C64r", "C64l", "C64c")),
+        *("C64w", "C64r", "C64l"),
+        *(name + TLS for name in ("W1", "L1", "W2")),
+        "example-tls",
+    )
 }
 HEADLINES = {
-    "One machine, `shared://`": {
-        "mutex": "Acquire and release a mutex",
-        "set": "Durable write",
-        "example": "Lock, write and release",
-        "web-lock": "Four Flask workers: lock, read and write",
-        "watchers-100": "A write that reaches 100 watchers",
-    },
-    "Three servers, mutual TLS": {
-        "C64w": "Writes from 64 connections",
-        "W2": "Writes from 64 tasks of one client",
-        "C64l": "A lock for each of 64 connections",
-        "C64c": "One lock, contended by 64 connections",
-        "example-tls": "Lock, write and release",
-    },
+    "mutex": "One machine: acquire and release a mutex",
+    "set": "One machine: durable write",
+    "web-lock": "Four Flask workers: lock, read and write",
+    "C64w" + TLS: "Three servers with TLS, 64 connections: write",
+    "C64l" + TLS: "The same: lock and release",
 }
-"""The sections and rows of the README's table."""
 HEADLINE_PEERS = ["redis", "postgresql", "filelock", "etcd"]
-SLOW_SYNC_ROWS = ["mutex", "lock", "example", "set"]
-WORKLOADS = [name for names in GROUPS.values() for name in names]
-ROWS = [*WORKLOADS, "memory"]
+TITLES = (
+    {name: title for name, (title, _) in report.ONE_HOST.items()}
+    | {name + TLS: title for name, title in report.WORKLOADS.items()}
+    | {name: f"{title}, without TLS" for name, title in report.WORKLOADS.items()}
+    | {
+        "example" + SLOW_SYNC: "The same, with 1 ms added to each sync",
+        "script-closed": "A script that starts the server, locks and exits",
+    }
+)
+MEMORY = "memory" + TLS
+MARKS = ["", *"¹²³⁴⁵⁶⁷⁸⁹"]
 
 
-def missing() -> str:
-    return Etcd.missing() or missing_go()
+def rows_of(run: Results) -> dict[str, str]:
+    """Return the workload of each row that a run attempted."""
+    options = {"tls": TLS, "sync_delay_ms": SLOW_SYNC}
+    suffix = "".join(suffix for key, suffix in options.items() if run.settings.get(key))
+    return {one["workload"] + suffix: one["workload"] for one in run.rows}
 
 
-def _peer_cell(results: Results, name: str, product: str) -> str:
-    for peer in ["etcd"] if name in WORKLOADS else report.ONE_HOST[name][1]:
-        if peer.startswith(product):
-            return f"{results.cell(peer, name, 'rate')} ({results.ratio(peer, name):.2f})"
+def only(run: Results, rows: Iterable[str]) -> Results:
+    workloads = {*map(rows_of(run).get, rows)}
+    return Results(run.settings, [one for one in run.rows if one["workload"] in workloads])
+
+
+def flaw(run: Results, row: str) -> str:
+    """Return why a row of a run cannot be published, or an empty string."""
+    workload = rows_of(run)[row]
+    peers = ONE_HOST.get(row, ["etcd"] if run.settings["benchmark"] == "cluster" else [])
+    if "no hiredis" in run.settings["versions"].get("redis", ""):
+        return "redis-py had no hiredis"
+    for system in "folkmoot", *peers:
+        rounds = run.rounds(system, workload, "repeat").keys() - run.rounds(
+            system, workload, "error"
+        )
+        if len(rounds) < (1 if workload == "memory" else run.settings["repeats"]):
+            return f"{NAMES[system]} did not complete every round"
     return ""
 
 
-def _summary(*runs: Results) -> str:
-    systems = [report.NAMES[one] for one in ("folkmoot", *HEADLINE_PEERS)]
-    lines = [report.line("Workload", *systems), "|---|" + "--:|" * len(systems)]
-    versions = set()
-    for section, titles in HEADLINES.items():
-        lines.append(report.line(f"**{section}**", *[""] * len(systems)))
-        for name, title in titles.items():
-            run = next(one for one in runs if one.rates("folkmoot", name))
-            peers = (_peer_cell(run, name, product) for product in HEADLINE_PEERS)
-            lines.append(report.line(title, run.cell("folkmoot", name, "rate"), *peers))
-            versions.add(_version(run, name))
-    note = f"Measured with Folkmoot {' and '.join(sorted(versions))}"
-    if len({run.settings["processor"] for run in runs}) > 1:
-        note += " on different hosts, so compare only within a row"
-    return "\n".join([*lines, "", f"{note}."])
+class Published:
+    """The published runs, by their file names. Each row is in one of them."""
+
+    def __init__(self) -> None:
+        self.runs = {path.name: Results.load(path) for path in sorted(PUBLISHED.glob("*.json"))}
+
+    def add(self, name: str, run: Results) -> list[str]:
+        """Take the rows that a run completed. Return why each other row was left out."""
+        flaws = {row: flaw(run, row) for row in rows_of(run) if not row.startswith("preload")}
+        complete = {row for row, reason in flaws.items() if not reason}
+        runs = {file: only(old, rows_of(old).keys() - complete) for file, old in self.runs.items()}
+        runs[name] = only(run, complete)
+        self.runs = {file: runs[file] for file in sorted(runs) if runs[file].rows}
+        return [f"{row} is not published: {reason}" for row, reason in flaws.items() if reason]
+
+    def save(self) -> None:
+        for name, run in self.runs.items():
+            run.save(PUBLISHED / name)
+        for path in PUBLISHED.glob("*.json"):
+            if path.name not in self.runs:
+                path.unlink()
+
+    def find(self, rows: Iterable[str]) -> dict[str, tuple[Results, str]]:
+        """Return the run and the workload of each row that has been measured."""
+        known = {row: (run, one) for run in self.runs.values() for row, one in rows_of(run).items()}
+        return {row: known[row] for row in rows if row in known}
+
+    def notes(self, rows: Iterable[str], *, in_full: bool) -> tuple[dict[str, str], str]:
+        """Return a mark for each row, and the conditions that the marks stand for."""
+        groups = defaultdict(dict)
+        for row, (run, _) in self.find(rows).items():
+            settings = run.settings
+            text = f"Folkmoot {settings['versions']['folkmoot']} on {report.interpreter(settings)}"
+            text += f", on {settings['cores']} {settings['processor']} cores"
+            groups[f"{text}, {settings['date']}" if in_full else text][row] = settings
+        marks, notes = {}, []
+        for number, text in enumerate(sorted(groups, key=lambda one: -len(groups[one]))):
+            marks |= dict.fromkeys(groups[text], MARKS[number])
+            details = _details(list(groups[text].values())) if in_full else ""
+            notes.append(f"{MARKS[number]} Measured with {text}.{details}".lstrip())
+        return marks, "\n\n".join(notes)
 
 
-def _slow_sync_table(results: Results) -> str:
-    """Omit the rates, because the host's speed changes between two measurements of a workload."""
-    lines = ["| Workload | Peer | Folkmoot ÷ peer (range) |", "|---|---|--:|"]
-    for name in SLOW_SYNC_ROWS:
-        title, peers = report.EVERYDAY[name]
+def _details(runs: list[dict]) -> str:
+    peers = dict.fromkeys(
+        f"{NAMES[name]} {version}"
+        for settings in runs
+        for name, version in settings["versions"].items()
+        if not name.startswith("folkmoot")
+    )
+    return (
+        f" The host's load before a run was at most {max(one['busy_percent'] for one in runs)}%."
+        f"\nPeers: {', '.join(peers)}."
+    )
+
+
+def _summary(published: Published) -> str:
+    def peer_cell(run: Results, workload: str, peers: list[str], product: str) -> str:
         for peer in peers:
-            first = title if peer == peers[0] else ""
-            lines.append(report.line(first, report.NAMES[peer], results.spread(peer, name)))
+            if peer.startswith(product):
+                return f"{run.cell(peer, workload, 'rate')} ({run.ratio(peer, workload):.2f})"
+        return ""
+
+    marks, notes = published.notes(HEADLINES, in_full=False)
+    systems = [NAMES[one] for one in ("folkmoot", *HEADLINE_PEERS)]
+    lines = [report.line("Workload", *systems), "|---|" + "--:|" * len(systems)]
+    for row, (run, workload) in published.find(HEADLINES).items():
+        cells = (peer_cell(run, workload, (ONE_HOST | CLUSTER)[row], one) for one in HEADLINE_PEERS)
+        rate = run.cell("folkmoot", workload, "rate")
+        lines.append(report.line(HEADLINES[row] + marks[row], rate, *cells))
+    return "\n".join([*lines, "", notes])
+
+
+def _table(published: Published, peers: Mapping[str, list[str]], marks: Mapping[str, str]) -> str:
+    lines = [
+        "| Workload | Folkmoot | Peer | Peer's rate | Folkmoot ÷ peer (range) "
+        "| p99, ms: Folkmoot / peer |\n|---|--:|---|--:|--:|--:|"
+    ]
+    for row, (run, workload) in published.find(peers).items():
+        first = TITLES[row] + marks[row], run.cell("folkmoot", workload, "rate")
+        for peer in peers[row]:
+            ratio, p99 = run.spread(peer, workload), ""
+            if run.rounds(peer, workload, "p99_ms"):
+                p99 = " / ".join(run.cell(one, workload, "p99_ms") for one in ("folkmoot", peer))
+            lines.append(
+                report.line(*first, NAMES[peer], run.cell(peer, workload, "rate"), ratio, p99)
+            )
+            first = "", ""
     return "\n".join(lines)
 
 
-def _everyday_table(results: Results) -> str:
-    lines = (
-        report.everyday_lines(results, name)
-        for name in report.EVERYDAY
-        if results.rates("folkmoot", name)
-    )
-    return "\n".join([report.PEERS_HEADER, *lines])
-
-
-def _latency_table(results: Results, names: Iterable[str]) -> str:
-    lines = (report.latency_lines(results, name) for name in names)
-    return "\n".join([report.LATENCY_HEADER, *lines, "", report.conditions(results)])
-
-
-def _version(results: Results, workload: str) -> str:
-    """Return the version of Folkmoot that a row was measured with."""
-    earlier = results.settings.get("earlier", {})
-    return str(earlier.get(workload, results.settings["versions"]["folkmoot"]))
-
-
-def _conditions(results: Results) -> str:
-    titles = report.WORKLOADS | report.TRIALS
-    by_version: dict[str, list[str]] = {}
-    for name, version in results.settings.get("earlier", {}).items():
-        by_version.setdefault(version, []).append(f'"{titles[name]}"')
-    notes = [
-        f"Rows {', '.join(names)} are from an earlier run, with Folkmoot {version}."
-        for version, names in by_version.items()
-    ]
-    return "\n".join([report.conditions(results), *notes])
-
-
-def merge(first: Results, later: Results) -> Results:
-    """Replace the rows that were measured again. The others keep their version of Folkmoot."""
-
-    def comparable(run: Results) -> dict[str, object]:
-        return run.settings | {"versions": run.settings["versions"] | {"folkmoot": ""}}
-
-    for key in first.settings.keys() - {"date", "busy_percent", "earlier"}:
-        if comparable(later)[key] != comparable(first)[key]:
-            raise ValueError(f"the runs differ in {key}; repeat with {first.settings[key]}")
-    replaced = {row["workload"] for row in later.rows}
-    kept = {name: _version(first, name) for name in ROWS if name not in replaced}
-    earlier = {name: old for name, old in kept.items() if old != _version(later, name)}
-    rows = [row for row in first.rows if row["workload"] not in replaced] + later.rows
-    return Results(later.settings | {"earlier": earlier}, rows)
-
-
-def _rates(results: Results) -> str:
+def _rates(published: Published) -> str:
     """Calculate what half a core serves, rounded down to two digits."""
-    two_digits = decimal.Context(2, decimal.ROUND_DOWN)
-    costs_us = (results.median("folkmoot", name, "leader_us") for name in ("C64w", "C64r", "C64l"))
-    writes, reads, locks = (f"{int(two_digits.create_decimal(500_000 / us)):,}" for us in costs_us)
+    rows = [name + TLS for name in ("C64w", "C64r", "C64l")]
+    marks, notes = published.notes(rows, in_full=False)
+    two_digits, rates = decimal.Context(2, decimal.ROUND_DOWN), []
+    for row, (run, workload) in published.find(rows).items():
+        rate = two_digits.create_decimal(500_000 / run.median("folkmoot", workload, "leader_us"))
+        rates.append(f"{int(rate):,}{marks[row]}")
+    writes, reads, locks = rates
     return (
         f"By calculation, half a core serves {writes} writes, {reads} reads or {locks} "
-        "lock and release pairs\nper second from many connections."
+        f"lock and release pairs\nper second from many connections with TLS. {notes}"
     )
+
+
+def _memory(published: Published) -> str:
+    [(run, workload)] = published.find([MEMORY]).values()
+    notes = published.notes([MEMORY], in_full=False)[1]
+    return f"{report.trial_table(run, workload)}\n\n{notes}"
 
 
 def _fill(path: Path, **blocks: str) -> tuple[Path, str]:
@@ -160,81 +219,39 @@ def _fill(path: Path, **blocks: str) -> tuple[Path, str]:
     return path, text
 
 
-def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
+def render(published: Published) -> list[tuple[Path, str]]:
     """Return each file that shows the results, with its new text."""
-    lines = [line for name in WORKLOADS for line in report.workload_lines(results, name)]
-    web, events = map(Results.load, (PUBLISHED_WEB_REQUESTS, PUBLISHED_EVENTS))
+    marks, notes = published.notes([*ONE_HOST, *CLUSTER], in_full=True)
     return [
-        (ROOT / "docs/pictures/benchmark.svg", chart.draw(results, GROUPS)),
-        _fill(ROOT / "README.md", summary=_summary(results, everyday, web, events)),
+        _fill(ROOT / "README.md", summary=_summary(published)),
         _fill(
             ROOT / "docs/comparison.md",
-            throughput="\n".join([report.HEADER, *lines]),
-            conditions=_conditions(results),
-            everyday=_everyday_table(everyday),
-            slow_sync=_slow_sync_table(Results.load(PUBLISHED_SLOW_SYNC)),
-            everyday_conditions=report.conditions(everyday),
-            web_requests=_latency_table(web, report.WEB_REQUESTS),
-            events=_latency_table(events, report.EVENTS),
+            conditions=notes,
+            one_host=_table(published, ONE_HOST, marks),
+            cluster=_table(published, CLUSTER, marks),
         ),
-        _fill(
-            ROOT / "docs/capacity.md",
-            rates=_rates(results),
-            costs=report.trial_table(results, "memory"),
-        ),
+        _fill(ROOT / "docs/capacity.md", rates=_rates(published), costs=_memory(published)),
     ]
 
 
-def write(results: Results) -> None:
-    def is_complete(name: str, system: str) -> bool:
-        rounds = results.settings["repeats"] if name in WORKLOADS else 1
-        attempted = results.rounds(system, name, "repeat")
-        return len(attempted) == rounds and not results.rounds(system, name, "error")
-
-    if incomplete := [
-        name for name in ROWS if not all(is_complete(name, system) for system in SYSTEMS)
-    ]:
-        sys.exit(
-            "Not published, because rows failed or are missing. Run `python -m benchmarks "
-            f"--tls --only {' '.join(incomplete)}`, "
-            "then `python -m benchmarks.harness.publish FIRST.json SECOND.json`."
-        )
-    _write_docs(results, Results.load(PUBLISHED_EVERYDAY))
-    results.save(PUBLISHED)
-
-
-def write_everyday(everyday: Results, slow_sync: Results) -> None:
-    slow_sync.save(PUBLISHED_SLOW_SYNC)
-    _write_docs(Results.load(PUBLISHED), everyday)
-    everyday.save(PUBLISHED_EVERYDAY)
-
-
-def write_latencies(results: Results, path: Path) -> None:
-    results.save(path)
-    _write_docs(Results.load(PUBLISHED), Results.load(PUBLISHED_EVERYDAY))
-
-
-def _write_docs(results: Results, everyday: Results) -> None:
-    for path, text in render(results, everyday):
+def main() -> int:
+    parser = argparse.ArgumentParser("python -m benchmarks.harness.publish", description=__doc__)
+    parser.add_argument("files", nargs="*", type=Path, help="saved runs, the oldest first")
+    published, flaws = Published(), []
+    for path in parser.parse_args().files:
+        try:
+            flaws += published.add(path.name.removeprefix("run-"), Results.load(path))
+        except (OSError, KeyError, TypeError, ValueError) as error:
+            parser.error(f"{path} is not a saved run of a benchmark: {error!r}")
+    pages = render(published)
+    published.save()
+    for path, text in pages:
         path.write_text(text)
         print(f"wrote {path.relative_to(ROOT)}")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.harness.publish", description=__doc__
-    )
-    parser.add_argument("files", nargs="*", type=Path, default=[PUBLISHED])
-    try:
-        results, *later = map(Results.load, parser.parse_args().files)
-    except (OSError, TypeError, ValueError) as error:
-        parser.error(f"expected files saved by `python -m benchmarks`: {error}")
-    try:
-        results = reduce(merge, later, results)
-    except ValueError as error:
-        parser.error(str(error))
-    write(results)
+    for reason in flaws:
+        print(reason, file=sys.stderr)
+    return int(bool(flaws))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -20,6 +20,14 @@ PERSISTENCE = {
 }
 
 
+def servers_of(system: str) -> tuple[str, str]:
+    """Return the kinds of server that keep a system's locks and its data.
+
+    `appendfsync` applies to a whole server, so it takes two to sync data but not locks.
+    """
+    return (system, system) if system in PERSISTENCE else (UNSYNCED, SYNCED)
+
+
 def socket_path(folder: str | Path, kind: str) -> str:
     return f"{folder}/{kind}/socket"
 

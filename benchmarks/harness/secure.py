@@ -1,4 +1,4 @@
-"""Three servers with mutual TLS, of Folkmoot and of etcd, and the README's example on each."""
+"""Three servers with mutual TLS, of Folkmoot and of etcd, and a fenced write on each."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def systems(directory: Path) -> Iterator[dict[str, type[System]]]:
 
 
 def example(cluster: folkmoot.sync.Cluster) -> Call:
-    """Return the README's invoice example, with a new invoice in each call."""
+    """Return a call that locks a new invoice, writes its receipt, and releases the lock."""
     receipts, numbers = cluster.map("receipts"), itertools.count()
 
     def pay() -> None:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot
+from benchmarks.harness import baseline
 from benchmarks.harness.processes import (
     HOST,
     Processes,
@@ -131,7 +132,7 @@ class Folkmoot(System):
             members += ["--member", f"{node + 1}={HOST}:{peer},{HOST}:{client}"]
         data = self.directory / "data" / str(number)
         return [
-            sys.executable, "-m", "folkmoot", "server",
+            *baseline.python(self.name), "-m", "folkmoot", "server",
             "--node-id", str(number + 1), "--data-dir", str(data), *members, *self._options,
         ]  # fmt: skip
 
@@ -157,7 +158,8 @@ class Folkmoot(System):
         return ""
 
     def connections_client(self, leader: int) -> list[str]:
-        return [sys.executable, "-m", "benchmarks.cluster.connections", self.server_address(leader)]
+        module = "benchmarks.cluster.connections"
+        return [*baseline.python(self.name), "-m", module, self.server_address(leader)]
 
     def fleet_client(self) -> list[str]:
         addresses = self.address().removeprefix("folkmoot://")
@@ -354,7 +356,7 @@ def client_run(
 ) -> dict[str, Any]:
     """Run a workload in one or more client processes at once and add up what they report."""
     command = [
-        sys.executable, "-m", "benchmarks.harness.client",
+        *baseline.python(system), "-m", "benchmarks.harness.client",
         "--system", system, "--address", address, "--workload", workload, "--seconds", str(seconds),
         "--keys", str(keys), "--go-at", str(time.monotonic() + (1.5 if processes > 1 else 0.0)),
     ]  # fmt: skip

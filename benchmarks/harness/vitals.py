@@ -15,7 +15,7 @@ from typing import Any
 
 import folkmoot
 from benchmarks.harness.herd import Herd
-from folkmoot.core.diagnostics import loggers
+from folkmoot.runtime import loggers
 
 SAMPLE_S = 0.1
 

@@ -23,7 +23,7 @@ from benchmarks.network.faults import FAULTS
 from benchmarks.network.hosts import ISOLATED, missing, run
 from benchmarks.network.systems import SYSTEMS, Cluster
 from benchmarks.network.worker import TIMEOUT_S
-from folkmoot.system.descriptors import raise_limit
+from folkmoot.runtime.system.descriptors import raise_limit
 
 CLIENT_HOSTS = 101, 102
 RECOVERY_MAX_S = 30

@@ -7,32 +7,26 @@ are saved in benchmarks/results/. TMPDIR selects the disk.
 
 from __future__ import annotations
 
-import json
 import resource
-import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-import folkmoot.sync
-from benchmarks.harness import publish, redis_server, report
-from benchmarks.harness.processes import HOST, Processes, client_process, cpu_s, free_ports
-from benchmarks.one_host import everyday, rounds
-from benchmarks.one_host.shared import server_process
+from benchmarks.harness import baseline, redis_server, report
+from benchmarks.harness.processes import HOST, Processes, client_process, free_ports
+from benchmarks.one_host import rounds
 
 
-def start_folkmoot(stack: ExitStack, folder: str) -> tuple[str, int]:
-    url = f"shared://{folder}"
-    stack.enter_context(folkmoot.sync.open(url)).wait_ready()
-    return url, server_process(Path(folder))[0]
+def start_folkmoot(stack: ExitStack, folder: str, system: str) -> tuple[str, int]:
+    return f"shared://{folder}", stack.enter_context(rounds.shared_server(system, folder))
 
 
-def start_redis(stack: ExitStack, folder: str) -> tuple[str, int]:
+def start_redis(stack: ExitStack, folder: str, system: str) -> tuple[str, int]:
     client = stack.enter_context(redis_server.running(folder, redis_server.SYNCED))
     return redis_server.socket_path(folder, redis_server.SYNCED), client.info()["process_id"]
 
 
-def start_etcd(stack: ExitStack, folder: str) -> tuple[str, int]:
+def start_etcd(stack: ExitStack, folder: str, system: str) -> tuple[str, int]:
     client, peer = (f"http://{HOST}:{port}" for port in free_ports(2))
     command = [
         "etcd", "--data-dir", f"{folder}/data", "--initial-cluster", f"default={peer}",
@@ -50,20 +44,15 @@ SERVERS = {"folkmoot": start_folkmoot, "redis": start_redis, "etcd": start_etcd}
 
 
 def start(stack: ExitStack, folder: str, system: str, count: int) -> rounds.Turn:
-    address, pid = SERVERS[everyday.product(system)](stack, tempfile.mkdtemp(dir=folder))
-    command = [sys.executable, "-m", "benchmarks.one_host.watchers", system, address, str(count)]
-    watchers = stack.enter_context(client_process(command))
+    address, pid = SERVERS[rounds.product(system)](stack, tempfile.mkdtemp(dir=folder), system)
+    command = [*baseline.python(system), "-m", "benchmarks.one_host.watchers"]
+    watchers = stack.enter_context(client_process([*command, system, address, str(count)]))
 
     def turn(seconds: float) -> rounds.Figures:
-        assert watchers.stdout is not None
-        before_s = cpu_s(pid)
         print(seconds, file=watchers.stdin, flush=True)
-        if not (line := watchers.stdout.readline()):
-            sys.exit(f"the watchers of {system} failed: see their errors above")
-        figures: rounds.Figures = json.loads(line)
-        return figures | {"server_us": 1e6 * (cpu_s(pid) - before_s) / figures["writes"]}
+        return rounds.reply(watchers)
 
-    return turn
+    return rounds.with_cpu(turn, [watchers.pid], [pid])
 
 
 def measure(results: report.Results, folder: str, rows: list[str], peers: list[str]) -> None:
@@ -76,10 +65,10 @@ def measure(results: report.Results, folder: str, rows: list[str], peers: list[s
 
 
 def main() -> None:
-    arguments = rounds.parse("events", __doc__, list(report.EVENTS))
+    arguments = rounds.parser("events", __doc__, list(report.EVENTS)).parse_args()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(files_max, 65536), files_max))
-    rounds.run(measure, arguments, ["etcd", "redis"], publish.PUBLISHED_EVENTS)
+    rounds.run(measure, arguments, arguments.only, rounds.installed(["etcd", "redis"]))
 
 
 if __name__ == "__main__":

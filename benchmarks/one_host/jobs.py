@@ -19,7 +19,7 @@ from typing import Any
 import folkmoot.sync
 from benchmarks.harness import redis_server, report
 from benchmarks.harness.redis_server import SYNCED
-from benchmarks.one_host.everyday import missing, version
+from benchmarks.one_host.rounds import missing, version
 
 Turn = Callable[[int], None]
 """Adds so many jobs, and runs them."""

@@ -16,8 +16,8 @@ Handlers = dict[str, Callable[[str], object]]
 """The handler of each row. Its argument is an invoice number that no other request has."""
 
 
-def folkmoot_handlers(folder: str) -> Handlers:
-    cluster = folkmoot.sync.open(f"shared://{folder}/data")
+def folkmoot_handlers(directory: str) -> Handlers:
+    cluster = folkmoot.sync.open(f"shared://{directory}")
     receipts, flags = cluster.map("receipts"), cluster.map("flags")
     flags.set("beta", 1)
     view = flags.cached()
@@ -60,11 +60,11 @@ def redis_handlers(folder: str, poll_s: float) -> Handlers:
     }
 
 
-def create(folder: str) -> flask.Flask:
-    """Build one worker's application, and print a line once it has connected."""
+def create(folder: str, checkout: str) -> flask.Flask:
+    """Build one worker's application, and print its process ID once it has connected."""
     app, invoices = flask.Flask(__name__), itertools.count(os.getpid() << 32)
     handlers = {
-        "folkmoot": folkmoot_handlers(folder),
+        checkout: folkmoot_handlers(f"{folder}/{checkout}"),
         "redis": redis_handlers(folder, poll_s=0.1),  # redis-py's default
         "redis-polling": redis_handlers(folder, poll_s=0.001),
     }
@@ -74,5 +74,5 @@ def create(folder: str) -> flask.Flask:
         handlers[system][row](str(next(invoices)))
         return "ok"
 
-    print("ready", flush=True)
+    os.write(1, b"%d\n" % os.getpid())  # in one piece, as the workers share the pipe
     return app

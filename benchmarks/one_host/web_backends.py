@@ -24,7 +24,7 @@ from benchmarks.harness import redis_server, report
 from benchmarks.harness.processes import HOST, Processes, free_ports
 from benchmarks.harness.redis_server import DEFAULT, SYNCED
 from benchmarks.harness.systems import wait_for
-from benchmarks.one_host.everyday import rate
+from benchmarks.one_host.calls import repeat
 
 RECEIVERS, MEMBERS_EACH, CALLERS = 2, 10, 8
 PEERS = SYNCED, DEFAULT
@@ -133,7 +133,8 @@ def start_site(processes, url, strategy):
 
     def turn(seconds):
         with ThreadPoolExecutor(CALLERS) as pool:
-            return sum(pool.map(partial(rate, partial(request, port)), [seconds] * CALLERS))
+            turns = pool.map(partial(repeat, partial(request, port)), [seconds] * CALLERS)
+            return sum(done / spent for done, spent in turns)
 
     return turn
 

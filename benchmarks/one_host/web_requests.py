@@ -16,10 +16,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import folkmoot.sync
-from benchmarks.harness import publish, redis_server, report
+from benchmarks.harness import baseline, report
 from benchmarks.harness.processes import HOST, supervised
-from benchmarks.one_host import everyday, rounds
+from benchmarks.one_host import rounds
 
 WORKERS = 4
 CONNECTIONS = 8
@@ -28,25 +27,23 @@ REQUESTS_MIN = 200
 
 
 @contextmanager
-def gunicorn(folder: str) -> Iterator[str]:
-    """Serve `web_app.py`, and yield its URL once all workers are ready."""
+def gunicorn(folder: str, checkout: str) -> Iterator[tuple[str, list[int]]]:
+    """Serve `web_app.py`. Once all workers are ready, yield its URL and their process IDs."""
     # Leave the user's control socket alone. Older versions lack the flag, but ignore this setting.
     settings = Path(folder, "gunicorn.conf.py")
     settings.write_text("control_socket_disable = True\n")
     with socket.create_server((HOST, 0)) as listener:
         command = [
-            sys.executable, "-m", "gunicorn", "--workers", str(WORKERS), "--log-level", "error",
+            *baseline.python(checkout), "-m", "gunicorn", "--workers", str(WORKERS),
             "--bind", f"fd://{listener.fileno()}", "--config", str(settings),
-            f"benchmarks.one_host.web_app:create({folder!r})",
+            "--log-level", "error", f"benchmarks.one_host.web_app:create({folder!r}, {checkout!r})",
         ]  # fmt: skip
         with subprocess.Popen(
             supervised(command), stdout=subprocess.PIPE, pass_fds=[listener.fileno()]
         ) as server:
-            assert server.stdout is not None
             try:
-                if not all(server.stdout.readline() for _ in range(WORKERS)):
-                    sys.exit("gunicorn did not start: see its errors above")
-                yield f"http://{HOST}:{listener.getsockname()[1]}"
+                workers = [rounds.reply(server) for _ in range(WORKERS)]
+                yield f"http://{HOST}:{listener.getsockname()[1]}", workers
             finally:
                 server.terminate()
 
@@ -72,29 +69,32 @@ class Load:
             sys.exit(f"requests to {self._url} failed:\n{output}")
         self._rate = float(totals["Requests per second"])
         latencies_ms = dict(csv.reader(self._percentiles.read_text().splitlines()))
-        return {"rate": self._rate, "p99_ms": float(latencies_ms["99"])}
+        return {"rate": self._rate, "count": count, "p99_ms": float(latencies_ms["99"])}
 
 
 def measure(results: report.Results, folder: str, rows: list[str], peers: list[str]) -> None:
     with ExitStack() as stack:
-        stack.enter_context(folkmoot.sync.open(f"shared://{folder}/data")).wait_ready()
-        for kind in redis_server.SYNCED, redis_server.UNSYNCED:
-            stack.enter_context(redis_server.running(folder, kind))
-        url = stack.enter_context(gunicorn(folder))
+        checkouts = ["folkmoot", *baseline.systems()]
+        servers = rounds.start_servers(stack, folder, [*checkouts, "redis", "redis-polling"])
+        sites = {one: stack.enter_context(gunicorn(folder, one)) for one in checkouts}
+
+        def turn(system: str, row: str) -> rounds.Turn:
+            url, workers = sites.get(system, sites["folkmoot"])
+            return rounds.with_cpu(Load(f"{url}/{system}/{row}", folder), workers, servers[system])
+
         for row in rows:
-            systems = rounds.systems_of(row, peers)
-            turns = {system: Load(f"{url}/{system}/{row}", folder) for system in systems}
+            turns = {system: turn(system, row) for system in rounds.systems_of(row, peers)}
             rounds.alternate(results, row, turns)
 
 
 def main() -> None:
-    arguments = rounds.parse("web_requests", __doc__, list(report.WEB_REQUESTS))
+    arguments = rounds.parser("web_requests", __doc__, list(report.WEB_REQUESTS)).parse_args()
     if shutil.which("ab") is None:
         sys.exit("ApacheBench is not installed (Debian: apt install apache2-utils)")
     for name in "redis", "flask", "gunicorn":
-        if reason := everyday.missing(name):
+        if reason := rounds.missing(name):
             sys.exit(reason)
-    rounds.run(measure, arguments, ["redis"], publish.PUBLISHED_WEB_REQUESTS)
+    rounds.run(measure, arguments, arguments.only, ["redis"])
 
 
 if __name__ == "__main__":

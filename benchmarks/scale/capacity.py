@@ -22,7 +22,7 @@ import folkmoot
 from benchmarks.harness.processes import cpu_s, rss_mib
 from benchmarks.harness.workloads import VALUE
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
-from folkmoot.system.descriptors import raise_limit
+from folkmoot.runtime.system.descriptors import raise_limit
 
 
 class Trial:

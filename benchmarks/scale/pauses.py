@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 
 from benchmarks.scale.sizes import Operation, State
-from folkmoot.core.server import garbage_collector
-from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES
 from folkmoot.core.util import disposal
+from folkmoot.server import garbage_collector
+from folkmoot.server.memory_upkeep import MemoryUpkeep
 
 BATCH = 500
 SNAPSHOT_EVERY = 100_000

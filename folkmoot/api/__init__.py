@@ -4,10 +4,9 @@
 `Transaction`, `HandOver` and `wait_any` span several resources. This package keeps no replicated
 state: every change is a command that goes through the client.
 
-Read `opening.py` and `url.py` first, then `cluster.py` and `closing.py`. Most other modules
+Read `opening.py` and `client/url.py` first, then `cluster.py` and `closing.py`. Most other modules
 implement one method of `Cluster`. `detached_grants.py` serves the HTTP gateway, and
 `surroundings.py` has the hooks that `folkmoot.testing` uses.
 
-May import `node`, `settings`, `shared`, `history`, `primitives`, `core` and `transport`, and the
-OpenTelemetry integration on demand.
+May import `shared` and the layers below it.
 """

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
-from folkmoot.core.cancellation.shelter import SHELTER, ProtectedTasks
 from folkmoot.core.errors import UsageError
-from folkmoot.core.runtime.backend import IN_CALLBACK, running_backend
+from folkmoot.runtime.backend import IN_CALLBACK, running_backend
+from folkmoot.runtime.cancellation.shelter import SHELTER, ProtectedTasks
 
 
 def _running_loop() -> object:

@@ -20,7 +20,8 @@ import msgpack
 
 from folkmoot.api.cluster import Cluster
 from folkmoot.api.detached_grants import _Record
-from folkmoot.core.client.resource import Call
+from folkmoot.client.resource import Call
+from folkmoot.client.session.pipeline import Command
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.protocol.idempotency import (
@@ -33,7 +34,6 @@ from folkmoot.core.protocol.idempotency import (
     Mode,
 )
 from folkmoot.core.protocol.lease_scope import LEASE_SECRET_BYTES
-from folkmoot.core.session.pipeline import Command
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.grants.lease import Lease, find_lease, state_of
 

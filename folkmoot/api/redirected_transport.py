@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from folkmoot.core.errors import ConnectionLost, Unavailable
-from folkmoot.transport.link import Link, Receiver
+from folkmoot.core.protocol.link import Link, Receiver
 from folkmoot.transport.tcp import TcpTransport
 
 

@@ -11,9 +11,9 @@ from weakref import WeakSet
 
 import attrs
 
+from folkmoot.client.client import Client
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.client import Client
-from folkmoot.transport.link import Transport
+from folkmoot.core.protocol.link import Transport
 
 
 @lazy_attrs.frozen

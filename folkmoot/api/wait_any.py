@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
+from folkmoot.client.deadline import Deadline
+from folkmoot.client.resource import Undo
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.client.resource import Undo
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -30,16 +30,16 @@ from folkmoot.core.errors import (
     WouldBlock,
 )
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
-from folkmoot.core.runtime.backend import ON_BEHALF_OF, caller
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.guarded_grant import Grant
+from folkmoot.runtime.backend import ON_BEHALF_OF, caller
 
 if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
-    from folkmoot.core.client.client import Client
+    from folkmoot.client.client import Client
 
 Wait = Callable[..., Any]
 """A proxy's waiting method, with every argument bound except `timeout`."""

@@ -27,6 +27,8 @@ import re
 from collections.abc import Callable
 from typing import Any, ClassVar, Literal, cast
 
+from folkmoot.core.public_names import publish
+
 Applied = Literal["no", "maybe", "yes"]
 
 # Also matches an ID that was cut short or mistyped, but not a name such as "lease-7-production".
@@ -622,8 +624,7 @@ def from_wire(code: str, message: str, data: object = None) -> FolkmootError:
         return kind(message, data)
     if kind is LeaseLost:
         return lease_refused(message)
-    if kind is StorageFull:  # The server's text is replicated state, so it is corrected here.
-        message = message.replace(
-            "(storage.reserve_bytes)", "(storage.reserve_bytes plus any extra space for compaction)"
-        ).replace(", which leads, and its", ", which the majority needs, and its")
     return kind(message)
+
+
+publish(globals())

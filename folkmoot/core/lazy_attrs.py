@@ -32,12 +32,10 @@ _ABSENT = object()
 class Deferred:
     """A placeholder for a class member that attrs has not generated yet."""
 
-    __slots__ = ("_completion", "_name", "decorators")
+    __slots__ = ("_completion", "_name")
 
     def __init__(self, completion: _Completion, name: str) -> None:
         self._completion, self._name = completion, name
-        self.decorators: tuple[Callable[[Any], Any], ...] = ()
-        """Applied to the member once it exists."""
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         kind, member = self._completion.run(), self.member()
@@ -47,10 +45,7 @@ class Deferred:
 
     def member(self) -> Any:
         """Return the actual member, or `_ABSENT` if attrs generates none."""
-        member = self._completion.members().get(self._name, _ABSENT)
-        for decorate in self.decorators:
-            member = decorate(member)
-        return member
+        return self._completion.members().get(self._name, _ABSENT)
 
 
 class _DeferredProperties(Deferred):

@@ -8,4 +8,6 @@ watch events for `streams`. `app` assembles the API, `https` accepts encrypted c
 `server` starts and drains the gateway.
 
 The HTTP API is public. These modules are not.
+
+May import only the public API, with the exceptions that `.importlinter` lists.
 """

@@ -12,7 +12,7 @@ from folkmoot.gateway.problems import Problem, draining
 from folkmoot.gateway.schemas import Applied
 from folkmoot.gateway.state import Gateway
 from folkmoot.gateway.values import NUMBER_FORMS, ToJson
-from folkmoot.system.context_managers import acyclic_contextmanager
+from folkmoot.runtime.system.context_managers import acyclic_contextmanager
 
 
 @attrs.define

@@ -14,7 +14,7 @@ import attrs
 
 import folkmoot
 from folkmoot import ConnectionState
-from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
+from folkmoot.client.url import SCHEME, SECURE_SCHEME, with_scheme
 from folkmoot.gateway.problems import (
     Problem,
     disconnected,

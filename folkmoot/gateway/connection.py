@@ -6,14 +6,14 @@ pipelining. Clients may half-close, or use HTTP/1.0.
 
 import asyncio
 import time
-from typing import Any
+from typing import Any, cast
 
 import httptools
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from folkmoot.gateway.problems import Problem, invalid, overloaded
 from folkmoot.gateway.settings import Limits
-from folkmoot.system.local_users import LocalUsers
+from folkmoot.runtime.system.local_users import LocalUsers
 
 DISCONNECTED = "folkmoot.disconnected"
 """In a request's `state`: a future that is done once the caller has closed or half-closed."""
@@ -146,6 +146,8 @@ class Connection(HttpToolsProtocol):
                 self.cycle.keep_alive = False
             if self.scope["http_version"] == "1.0":
                 _send_unchunked(self.cycle)
+            if self.scope["method"] != "HEAD" and not self.expect_100_continue:
+                self.cycle.transport = cast("asyncio.Transport", _HeadWithBody(self.transport))
 
     def on_body(self, body: bytes) -> None:
         """Exempt the body from the header limit."""
@@ -203,6 +205,26 @@ class Connection(HttpToolsProtocol):
             head = STATUS_LINE[problem.status] + headers + b"connection: close\r\n\r\n"
             self.transport.write(head + response.body)
         self.transport.close()
+
+
+class _HeadWithBody:
+    """One response's transport, which joins the first two writes. uvicorn writes the head and the
+    body separately, even an empty one, which costs a system call and a packet each.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._head: bytes | None = None
+
+    def write(self, data: bytes) -> None:
+        if self._head is None:
+            self._head = data
+        else:
+            self._transport.write(self._head + data)
+            self._head = b""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
 
 
 def _send_unchunked(cycle: Any) -> None:

@@ -12,13 +12,13 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Scope
 
 import folkmoot
-from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway import idempotency
 from folkmoot.gateway.binding import Parameters
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, no_route, problem_of
 from folkmoot.gateway.streams import EventStream
 from folkmoot.gateway.values import dumps
+from folkmoot.runtime import loggers
 
 logger = loggers.gateway
 
@@ -27,11 +27,11 @@ class Dispatcher:
     """Routes requests to handlers, which return JSON data, a `Response`, or None for status 204."""
 
     def __init__(self, routes: Iterable[BaseRoute]) -> None:
-        self._routes = [
-            (one, _methods(one), Parameters(one.endpoint))
-            for one in routes
-            if isinstance(one, Route)
-        ]
+        self._routes: dict[str, list[tuple[Route, list[str], Parameters]]] = {}
+        for one in routes:
+            if isinstance(one, Route):
+                entry = one, _methods(one), Parameters(one.endpoint)
+                self._routes.setdefault(_collection(one.path), []).append(entry)
 
     async def respond(self, call: Call, scope: Scope) -> Response:
         """Return the response. Raises Problem or FolkmootError."""
@@ -65,12 +65,16 @@ class Dispatcher:
 
     def _find(self, method: str, path: str) -> tuple[Route, Parameters, dict[str, str]]:
         allowed: list[str] = []
-        for route, methods, parameters in self._routes:
+        for route, methods, parameters in self._routes.get(_collection(path), ()):
             if match := route.path_regex.match(path):
                 allowed += methods
                 if method in allowed:
                     return route, parameters, match.groupdict()
         raise no_route(", ".join(allowed))
+
+
+def _collection(path: str) -> str:
+    return path.removeprefix("/v1/").partition("/")[0]
 
 
 def _is_stream(route: Route) -> bool:

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway.connection import Connection
-from folkmoot.system.event_loop import accept
+from folkmoot.runtime import loggers
+from folkmoot.runtime.system.event_loop import accept
 from folkmoot.transport.credentials import HttpsCertificate
 
 logger = loggers.gateway

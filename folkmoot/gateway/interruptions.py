@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import anyio
 
-from folkmoot.system.context_managers import acyclic_contextmanager
+from folkmoot.runtime.system.context_managers import acyclic_contextmanager
 
 _BATCH = 16
 _PAUSE_S = 0.002

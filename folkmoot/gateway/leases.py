@@ -20,7 +20,7 @@ from folkmoot.api.detached_grants import DetachedGrant
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, applied_of, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
-from folkmoot.system.context_managers import acyclic_contextmanager
+from folkmoot.runtime.system.context_managers import acyclic_contextmanager
 
 S = TypeVar("S")
 G = TypeVar("G", bound=folkmoot.Grant)

@@ -1,7 +1,6 @@
 """Errors as RFC 9457 problem documents."""
 
 import math
-import re
 from collections.abc import Mapping
 from http import HTTPStatus
 
@@ -11,8 +10,10 @@ from starlette.responses import Response
 import folkmoot
 from folkmoot.api.detached_grants import NEEDS_UPGRADE
 from folkmoot.api.idempotency import KEY_REUSED
+from folkmoot.core.diagnostics import server_texts
 from folkmoot.gateway.schemas import Applied, ProblemDocument
 from folkmoot.gateway.values import dumps
+from folkmoot.primitives.values.encoding import refusing_codec
 
 MEDIA_TYPE = "application/problem+json"
 
@@ -30,7 +31,6 @@ _STATUS: dict[type, int] = {
 }
 """The HTTP status for each error class. An error uses the entry of its most specific class."""
 
-_CANNOT_ENCODE = re.compile(r"(.*codec,? (bytes|json|msgpack),? cannot encode this) ")
 _CODEC_ADVICE = {
     "bytes": 'send {"$bytes": "BASE64"}',
     "json": "send plain JSON with valid Unicode, or use a resource with codec=msgpack",
@@ -40,24 +40,21 @@ _CODEC_ADVICE = {
 """Advice for a value that a codec cannot encode, by codec. It replaces the advice in the client
 library's error, which is about Python types and arguments.
 """
-_LIMIT_ADVICE = (
-    (
-        re.compile(r"requested permits=(\d+), but the size is (\d+);.*"),
-        400,
-        r"count=\1 exceeds the size, \2: ask for fewer, or raise `permits`",
+_LIMIT_ADVICE = {
+    server_texts.ABOVE_SIZE: "count={0} exceeds the size, {1}: ask for fewer, or raise `permits`",
+    server_texts.ABOVE_BURST: "count={0} exceeds the burst, {1}: ask for fewer, or raise `burst`",
+    server_texts.QUEUE_FULL: (
+        "full (size={0}); retry later, or raise the size with `folkmoot configure`"
     ),
-    (
-        re.compile(r"requested (\d+) permits, but burst=(\d+);.*"),
-        400,
-        r"count=\1 exceeds the burst, \2: ask for fewer, or raise `burst`",
-    ),
-    (re.compile(r"(requested \d+ permits, but the quota .*)"), 400, r"\1"),
-    (re.compile(r"(this transaction may .*)"), 400, r"\1"),
-    (re.compile(r"with limit\(\)"), 429, "with `folkmoot configure`"),
+}
+"""The wording of `LimitExceeded` for HTTP callers."""
+_FINAL_LIMITS = (
+    server_texts.ABOVE_SIZE,
+    server_texts.ABOVE_BURST,
+    server_texts.ABOVE_QUOTA,
+    server_texts.TOO_MANY_EVENTS,
 )
-"""Rewrites of `LimitExceeded` messages for HTTP callers, as (pattern, status, replacement). Errors
-that no retry can fix get status 400, because HTTP libraries retry a 429.
-"""
+"""The limits that no retry can meet. They get status 400, because HTTP libraries retry a 429."""
 _LEASE_LOST = (
     "the lease has expired or was revoked: stop the work that it guarded, and create another"
 )
@@ -133,7 +130,7 @@ def _problem_of(error: Exception) -> Problem:
             return no_route((error.headers or {}).get("Allow", ""))
         case folkmoot.LeaseLost():
             return Problem(410, error.code, _LEASE_LOST, applied=applied_of(error))
-        case folkmoot.BadCommand() if NEEDS_UPGRADE in str(error):
+        case folkmoot.BadCommand() if server_texts.NO_LEASES.match(error):
             return Problem(501, "needs_upgrade", _NEEDS_UPGRADE)
         case folkmoot.CommandError() if error.code == KEY_REUSED:
             return Problem(422, error.code, _KEY_REUSED)
@@ -141,23 +138,26 @@ def _problem_of(error: Exception) -> Problem:
             return grant_lost(str(error))
         case folkmoot.DecodeError():
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
-        case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
-            return invalid(f"{found[1]} value: {_CODEC_ADVICE[found[2]]}")
+        case folkmoot.UsageError() if (origin := refusing_codec(error))[1] in _CODEC_ADVICE:
+            where, codec = origin
+            advice = _CODEC_ADVICE[codec]
+            return invalid(f"{where}: codec {codec} cannot encode this value: {advice}")
         case folkmoot.RateLimited():
             return rate_limited(error)
         case folkmoot.LimitExceeded():
-            return _limit_exceeded(str(error), error.code)
+            return _limit_exceeded(error)
         case folkmoot.FolkmootError():
             status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
             return Problem(status, error.code, str(error))
     return Problem(500, "internal", "the gateway failed: see its log", applied="unknown")
 
 
-def _limit_exceeded(detail: str, code: str) -> Problem:
-    for pattern, status, advice in _LIMIT_ADVICE:
-        if pattern.search(detail):
-            return Problem(status, code, pattern.sub(advice, detail))
-    return Problem(429, code, detail)
+def _limit_exceeded(error: folkmoot.LimitExceeded) -> Problem:
+    status = 400 if any(limit.match(error) for limit in _FINAL_LIMITS) else 429
+    for limit, template in _LIMIT_ADVICE.items():
+        if detail := limit.in_words(error, template):
+            return Problem(status, error.code, detail)
+    return Problem(status, error.code, str(error))
 
 
 def rate_limited(error: folkmoot.RateLimited) -> Problem:

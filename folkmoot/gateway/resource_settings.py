@@ -7,9 +7,9 @@ from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 import folkmoot
-from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import EffectiveSettings
+from folkmoot.runtime import loggers
 
 T = TypeVar("T")
 _Resource = folkmoot.Semaphore | folkmoot.RateLimiter | folkmoot.Topic[Any]

@@ -11,7 +11,7 @@ from folkmoot import Undecodable, UsageError
 from folkmoot.gateway.settings import NESTING_MAX
 from folkmoot.primitives.values import json_form
 
-_encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
+_encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
 ToJson = Callable[[object], Any]
 

@@ -9,5 +9,5 @@
 
 docs/internals/history.md has the file format, and what each model checks.
 
-May import `core` and `transport`, but not the primitives that it checks.
+May import `client` and the layers below it, but not the primitives that it checks.
 """

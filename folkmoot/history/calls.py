@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.transport.codec import unpack
+from folkmoot.core.protocol.codec import unpack
 
 
 class _Unknown(enum.Enum):

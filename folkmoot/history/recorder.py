@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from folkmoot.core.client.resource import ReadCall
-from folkmoot.core.diagnostics import loggers
+from folkmoot.client.resource import ReadCall
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.pipeline import Command, SentOperation
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.history.models import MODELS
-from folkmoot.system import disk
-from folkmoot.system.boot_id import boot_name
+from folkmoot.runtime import loggers
+from folkmoot.runtime.system import disk
+from folkmoot.runtime.system.boot_id import boot_name
 
 if TYPE_CHECKING:
-    from folkmoot.core.session.effects import SessionEffects
-    from folkmoot.core.session.resources import Target
-    from folkmoot.core.session.session import SessionClient
+    from folkmoot.client.session.effects import SessionEffects
+    from folkmoot.client.session.resources import Target
+    from folkmoot.client.session.session import SessionClient
 
 logger = loggers.client
 

@@ -25,10 +25,10 @@ from folkmoot import (
     OperationTimeout,
     OutcomeUnknown,
 )
-from folkmoot.core.runtime.backend import running_loop
+from folkmoot.runtime.backend import running_loop
+from folkmoot.runtime.system.clocks import unix_time as unix_time
 from folkmoot.sync.cluster import Session
 from folkmoot.sync.runtime import thread
-from folkmoot.system.clocks import unix_time as unix_time
 
 R = TypeVar("R")
 N = TypeVar("N", bound=float)

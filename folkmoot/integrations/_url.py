@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 
 from folkmoot.api.surroundings import REDIRECTION
-from folkmoot.api.url import URL_VARIABLE, configured_url
+from folkmoot.client.url import URL_VARIABLE, configured_url
 
 
 def find_url(own: str | None = None, setting: str = "url") -> str | None:

@@ -14,8 +14,8 @@ import anyio
 import anyio.to_thread
 
 from folkmoot.api.surroundings import REDIRECTION
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
+from folkmoot.runtime import loggers
 from folkmoot.sync import shutdown, uvicorn_check
 
 __all__ = ["with_shutdown"]
@@ -38,7 +38,8 @@ def with_shutdown(app: _Application) -> _Application:
 
     The application's own lifespan, if it has one, ends first and can still use the clusters.
     Running jobs then get their grace, campaigns resign, and grants are released. Async clusters
-    are not affected.
+    are not affected. If jobs need something that your lifespan closes, such as a database pool,
+    close their worker there first. The server must not run with `--lifespan off`.
 
     Under Folkmoot's test isolation the clusters stay open, because a test client ends a lifespan
     in each test.

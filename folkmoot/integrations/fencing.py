@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from folkmoot import UsageError
-from folkmoot.core.client.resource import Fence
+from folkmoot.client.resource import Fence
 
 
 def token_of(grant: Fence | int) -> int:

@@ -13,10 +13,10 @@ import os
 from pathlib import Path
 
 from folkmoot import Fenced
-from folkmoot.core.client.resource import Fence
+from folkmoot.client.resource import Fence
 from folkmoot.integrations.fencing import token_of
-from folkmoot.system import disk, locks, ownership
-from folkmoot.system.processes import at_fork
+from folkmoot.runtime.system import disk, locks, ownership
+from folkmoot.runtime.system.processes import at_fork
 
 _DIGITS = 20
 _TOKEN_FILES: set[int] = set()

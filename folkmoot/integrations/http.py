@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 
 from folkmoot import UsageError
-from folkmoot.core.client.resource import Fence
+from folkmoot.client.resource import Fence
 from folkmoot.integrations._django_caches import create_caches
 
 FENCE = "Folkmoot-Fence"

@@ -20,7 +20,7 @@ import hashlib
 from typing import Any
 
 from folkmoot import ConditionFailed, Fenced, UsageError
-from folkmoot.core.client.resource import Fence
+from folkmoot.client.resource import Fence
 from folkmoot.integrations.fencing import token_of
 
 KEY = "fencing-token"

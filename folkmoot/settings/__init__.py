@@ -4,5 +4,5 @@
 which define the defaults and bounds. `certificates.py` creates a cluster's certificate authority
 and issues certificates from it.
 
-May import `api.url`, `core` and `transport`.
+May import `client` and the layers below it.
 """

@@ -34,9 +34,9 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.core.storage import new_directory
-from folkmoot.system import disk
-from folkmoot.system.disk import read_key_file
+from folkmoot.runtime import new_directory
+from folkmoot.runtime.system import disk
+from folkmoot.runtime.system.disk import read_key_file
 from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, check_name, subject_of
 
 AUTHORITY_KEY = "ca.key"

@@ -12,8 +12,8 @@ from contextlib import suppress
 import attrs
 
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
+from folkmoot.runtime import loggers
 from folkmoot.settings.config_sources import SETTINGS, Setting, client_from_environment, from_text
 
 _TLS = (SETTINGS["tls.directory"], SETTINGS["tls.token"], SETTINGS["tls.token_file"])

@@ -22,13 +22,15 @@ from typing import Any
 
 import attrs
 
-from folkmoot.api.url import SCHEME, SECURE_SCHEME, addresses_of
+from folkmoot.client.url import SCHEME, SECURE_SCHEME, addresses_of
 from folkmoot.core.config import ClientConfig, Member, NodeConfig
-from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.usage_hints import corrected
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.protocol.address import check_reachable, parse_address
 from folkmoot.core.types import NodeId
 from folkmoot.core.util.parsing import parse_boolean, parse_duration, parse_size
-from folkmoot.transport.address import check_reachable, parse_address
+from folkmoot.core.util.toml_keys import KEY_PARTS_MAX, line_of_long_key
+from folkmoot.runtime import loggers
 
 DEFAULT = "default"
 HIDDEN = "(hidden)"
@@ -65,13 +67,6 @@ _CRITICAL_PREFIXES = (
     "CLIENT_CLUSTER",
 )
 """Variables that select the cluster or protect it. Ignoring a misspelling of one is unsafe."""
-_KEY_PARTS_MAX = 200
-# Closing quotes are optional so that the scan stays linear on unterminated strings.
-_STRING_OR_COMMENT = re.compile(
-    r'"{3}(?:\\.|(?!"{3}).)*"{0,5}|"(?:\\.|[^"\n])*"?'
-    r"|'{3}(?:(?!'{3}).)*'{0,5}|'[^'\n]*'?|#[^\n]*",
-    re.DOTALL,
-)
 
 
 @attrs.frozen
@@ -152,8 +147,8 @@ TABLES = frozenset(path.rpartition(".")[0] for path in SETTINGS) - {""}
 
 
 def _nearest(word: str, known: typing.Iterable[str]) -> str:
-    near = difflib.get_close_matches(word, sorted(known), n=1, cutoff=0.6)
-    return f"; did you mean {near[0]}?" if near else ""
+    near = corrected(word, sorted(known))
+    return f"; did you mean {near}?" if near else ""
 
 
 # --- the three sources ----------------------------------------------------------------------------
@@ -162,7 +157,11 @@ def _nearest(word: str, known: typing.Iterable[str]) -> str:
 def from_document(text: str, source: str) -> dict[str, Given]:
     """Read a TOML text. Raises ConfigError naming the file and the line, table or key that is
     wrong."""
-    _check_key_lengths(text, source)
+    if line := line_of_long_key(text):
+        raise ConfigError(
+            f"{source}: line {line} has a key with more than {KEY_PARTS_MAX} parts. "
+            "Use a setting name such as raft.heartbeat_s."
+        )
     try:
         return dict(_flatten(tomllib.loads(text.removeprefix("\ufeff")), "", source))
     # Besides syntax errors, this catches huge integers and excessive nesting.
@@ -180,17 +179,6 @@ def _syntax_hint(text: str, error: Exception) -> str:
         return "; the line has a non-breaking space: replace it with a regular one"
     is_bare = re.match(r"[^=]+=\s*[\w./]", line)
     return '; values such as "5s", "1GB", "on" and "host:port" need quotes' if is_bare else ""
-
-
-def _check_key_lengths(text: str, source: str) -> None:
-    """Reject very long dotted keys, for which tomllib needs quadratic time and memory."""
-    syntax = _STRING_OR_COMMENT.sub(lambda match: "\n" * match[0].count("\n"), text)
-    for number, line in enumerate(syntax.split("\n"), start=1):
-        if any(item.count(".") >= _KEY_PARTS_MAX for item in re.split("[=,]", line)):
-            raise ConfigError(
-                f"{source}: line {number} has a key with more than {_KEY_PARTS_MAX} parts. "
-                "Use a setting name such as raft.heartbeat_s."
-            )
 
 
 def _flatten(table: Mapping[str, object], prefix: str, source: str) -> Iterator[tuple[str, Given]]:
@@ -399,7 +387,7 @@ def _members(value: object, origin: str) -> tuple[Member, ...]:
         for key in item:
             if key not in names:
                 raise ConfigError(
-                    f"a member has no setting {key}{_nearest(key, names)} (from {origin})"
+                    f"a member has no setting {key}; use {', '.join(names)} (from {origin})"
                 )
         if missing := [name for name in names if name not in item]:
             raise ConfigError(f"a member lacks {', '.join(missing)} (from {origin})")
@@ -469,6 +457,6 @@ def _make(owner: type, given: Mapping[str, Given]) -> Any:
         named = [
             f"{prefix}{name} from {given[prefix + name].origin}"
             for name in values
-            if prefix + name in given and re.search(rf"\b{name}\b", str(error))
+            if prefix + name in given and name in getattr(error, "_settings", ())
         ]
         raise ConfigError(f"{error} ({'; '.join(named)})" if named else str(error)) from None

@@ -4,6 +4,6 @@ A client's `Attachment` keeps a server running, and starts one through `Launcher
 `Host` serves the directory's sockets. File locks (`Layout`) allow one server per directory.
 docs/internals/shared.md describes the protocol and its races.
 
-Builds on `node`, `admin`, `offline`, `settings`, `api`, `primitives`, `core`, `transport` and
-`system`.
+May import `server` and the layers below it. A client must not load the server, so the modules that
+clients use import it only inside functions.
 """

@@ -6,11 +6,11 @@ Session timeouts restart with the server, so a short-lived program would never s
 from __future__ import annotations
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.protocol.address import origin_of
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
 from folkmoot.core.replica.replica import Replica
 from folkmoot.shared.layout import Layout
-from folkmoot.transport.address import origin_of
 
 
 def close_dead_sessions(replica: Replica, layout: Layout) -> None:

@@ -3,7 +3,7 @@
 import os
 import sys
 
-from folkmoot.system import ownership, processes
+from folkmoot.runtime.system import ownership, processes
 
 PROCESS_LABEL = "folkmoot-shared-server"
 """The command-line argument that identifies a background server in a list of processes."""

@@ -12,10 +12,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.server.hangs.calls import MachineCall, Purpose
-from folkmoot.core.server.hangs.limit import CallLimit
+from folkmoot.runtime.system.cpu_timers import StallTimer
+from folkmoot.server.hangs.calls import MachineCall, Purpose
+from folkmoot.server.hangs.limit import CallLimit
+from folkmoot.server.message_log import encrypt
+from folkmoot.server.storage.keyring import Keyring
 from folkmoot.shared.layout import Layout
-from folkmoot.system.cpu_timers import StallTimer
 
 VARIABLE = "FOLKMOOT_MACHINE_TIMEOUT_S"
 GRACE_S = 5.0
@@ -37,12 +39,17 @@ class BackgroundLimit(CallLimit):
     """The time limit on calls into custom machines, in a background server or a trial replay."""
 
     def __init__(
-        self, layout: Layout, report_failure: Callable[[str], None], on_sample: Callable[[], None]
+        self,
+        layout: Layout,
+        keyring: str,
+        report_failure: Callable[[str], None],
+        on_sample: Callable[[], None],
     ) -> None:
-        """Raises ConfigError if the environment has an invalid limit."""
+        """Raises ConfigError if the environment has an invalid limit, or `keyring` is unusable."""
         super().__init__(_configured_limit(), self._log, on_sample)
         # The monitoring thread must not share `FileLock` objects with the main thread.
         self._layout = Layout(layout.root)
+        self._keyring = Keyring.load(keyring)
         self._report_failure = report_failure
         self.is_needed: Callable[[], bool] = self.has_clients
         """Returns whether any process is still waiting for this one."""
@@ -82,9 +89,9 @@ class BackgroundLimit(CallLimit):
 
         `logging` is not set up during a trial, and the stuck machine may be holding its locks.
         """
-        line = f"{time.strftime('%Y-%m-%d %H:%M:%S')} {os.getpid()} {level:<7} {text}\n"
+        line = f"{time.strftime('%Y-%m-%d %H:%M:%S')} {os.getpid()} {level:<7} {text}"
         with suppress(OSError), open(self._layout.log, "ab") as file:
-            file.write(line.encode(errors="replace"))
+            file.write(f"{encrypt(line, self._keyring)}\n".encode(errors="replace"))
 
 
 def _configured_limit() -> float:

@@ -15,13 +15,16 @@ import anyio
 import attrs
 from anyio.abc import TaskGroup, TaskStatus
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.protocol.levels import PROGRAM, level_of
-from folkmoot.core.server.unsynced_tail import UnsyncedTail
 from folkmoot.core.state.access.policy import LOCAL
-from folkmoot.core.storage.layout import HARD_STATE
-from folkmoot.node import Node
+from folkmoot.runtime import loggers
+from folkmoot.runtime.data_layout import HARD_STATE
+from folkmoot.runtime.system import endpoint, event_loop, volumes
+from folkmoot.runtime.system.descriptors import room_for_links
+from folkmoot.runtime.system.receipts import ReceiptIssuer
+from folkmoot.server.node import Node
+from folkmoot.server.unsynced_tail import UnsyncedTail
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import awaits_timeout, close_dead_sessions
@@ -30,14 +33,11 @@ from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.lost_log import LostLogKeeper
 from folkmoot.shared.path_claim import check_not_replaced
 from folkmoot.shared.termination import Termination
-from folkmoot.system import endpoint, event_loop, volumes
-from folkmoot.system.descriptors import room_for_links
-from folkmoot.system.receipts import ReceiptIssuer
 from folkmoot.transport.base import BaseTransport
-from folkmoot.transport.protocol_link import ProtocolLink
+from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 
 if TYPE_CHECKING:
-    from folkmoot.admin.owner import OwnerConsole
+    from folkmoot.server.admin.owner import OwnerConsole
 
 log = loggers.server
 _Acceptor = Callable[[], Coroutine[None, None, None]]
@@ -221,7 +221,7 @@ class Host:
 
     @cached_property
     def _console(self) -> OwnerConsole:
-        from folkmoot.admin.owner import OwnerConsole  # would slow down every start
+        from folkmoot.server.admin.owner import OwnerConsole  # would slow down every start
 
         return OwnerConsole(self._node)
 
@@ -244,7 +244,7 @@ class Host:
             self._links.accept(link, self._node.server.incoming.accept_client, self._layout.socket)
 
         limit = self._node.config.limits.hello_bytes_max
-        link = ProtocolLink(self._links, self._buffer, limit, None, connected)
+        link = PlainLink(self._links, self._buffer, limit, None, connected)
         self._client_pids[link] = pid
         if issuer is not None:
             issuer.send(sock)

@@ -14,9 +14,8 @@ from importlib.util import find_spec
 
 import anyio
 
-from folkmoot.core.diagnostics import loggers
-from folkmoot.core.runtime import native
-from folkmoot.core.server.self_report import package_versions
+from folkmoot.runtime import loggers, native
+from folkmoot.server.self_report import package_versions
 from folkmoot.shared.layout import POLL_S
 
 LOAD_DELAY_S = 10.0
@@ -24,9 +23,9 @@ LOAD_DELAY_S = 10.0
 never loads them.
 """
 _MODULES = (
-    "folkmoot.admin.owner",
-    "folkmoot.admin.data_edits",
-    "folkmoot.admin.data_views",
+    "folkmoot.server.admin.owner",
+    "folkmoot.server.admin.data_edits",
+    "folkmoot.server.admin.data_views",
     "folkmoot.core.state.access.quotas",
     "folkmoot.core.state.resources.codecs",
     "folkmoot.core.state.resources.level_rules",
@@ -76,7 +75,7 @@ class Installation:
                 import_module(name)
             if find_spec("psutil"):
                 import_module("psutil")
-            import_module("folkmoot.admin.app").load_pages()
+            import_module("folkmoot.server.admin.app").load_pages()
             package_versions()
             self._is_loaded = not self.is_lost
         except Exception as error:  # noqa: BLE001 - serving does not depend on it

@@ -8,13 +8,13 @@ import sys
 from collections.abc import Sequence
 
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
-from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.runtime import loggers, real_time
+from folkmoot.runtime.system import processes
 from folkmoot.shared import boot
 from folkmoot.shared.executable import interpreter
 from folkmoot.shared.layout import Layout
 from folkmoot.shared.spawning import absolute, spawn, take_preloaded
-from folkmoot.system import processes
 
 _DETACH_TIMEOUT_S = 5.0
 _ATTEMPTS = 3
@@ -37,7 +37,7 @@ class Launcher:
                 f"shared://{layout.root} is used while the server imports a custom machine: move "
                 "the machine to a module that does not use the cluster at import time"
             )
-        Registry.of(machines)
+        Registry.of(machines, loggers.warn_of_machine)
         keyrings = absolute([keyring]) if keyring else [""]
         if not keyrings:
             raise ConfigError(

@@ -10,9 +10,9 @@ import os
 from contextlib import suppress
 from typing import Protocol
 
-from folkmoot.core.storage.layout import SHARED_DIR
-from folkmoot.system import disk, locks
-from folkmoot.system.processes import at_fork
+from folkmoot.runtime.data_layout import SHARED_DIR
+from folkmoot.runtime.system import disk, locks
+from folkmoot.runtime.system.processes import at_fork
 
 SUBDIRECTORY = SHARED_DIR
 POLL_S = 0.01

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from folkmoot.core.storage.disk.guarded import GuardedFiles
+from folkmoot.server.storage.disk.guarded import GuardedFiles
 from folkmoot.shared.layout import Layout
 from folkmoot.shared.path_claim import has_clients
 

@@ -18,16 +18,16 @@ from contextlib import suppress
 from hashlib import sha256
 
 from folkmoot.core.errors import DirectoryLocked
-from folkmoot.core.storage.layout import HARD_STATE
+from folkmoot.runtime.data_layout import HARD_STATE
+from folkmoot.runtime.system import locks
 from folkmoot.shared.directory import has_data
 from folkmoot.shared.layout import HELD_LOCKS, Layout
-from folkmoot.system import locks
 
 _RANGE = 1 << 24
 _FILES_START = 1 << 62
 """The start of the byte range that clients lock in the data directory itself. The other locks on
-that directory, from `system/mapped_proof.py` and from the `PathClaim` of a subdirectory, use only
-lower offsets.
+that directory, from `runtime/system/mapped_proof.py` and from the `PathClaim` of a subdirectory,
+use only lower offsets.
 """
 
 

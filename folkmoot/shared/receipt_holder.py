@@ -12,8 +12,8 @@ from contextlib import ExitStack, suppress
 
 import anyio
 
+from folkmoot.runtime.system import endpoint, locks, receipts
 from folkmoot.shared.layout import HELD_LOCKS, Layout
-from folkmoot.system import endpoint, locks, receipts
 
 
 class ReceiptHolder:

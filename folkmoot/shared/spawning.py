@@ -11,11 +11,11 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
-from folkmoot.core.runtime import native
+from folkmoot.runtime import native
+from folkmoot.runtime.system import ownership, processes
 from folkmoot.shared import boot
 from folkmoot.shared.executable import PROCESS_LABEL, interpreter
 from folkmoot.shared.layout import Layout
-from folkmoot.system import ownership, processes
 
 _PROGRAM = (
     f"import json,os,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);"

@@ -12,23 +12,23 @@ import anyio
 import anyio.to_thread
 import attrs
 
-from folkmoot.api.url import DEFAULT_PORT
+from folkmoot.client.url import DEFAULT_PORT
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, StorageError
+from folkmoot.core.protocol.address import format_address, parse_address
 from folkmoot.core.raft import Configuration
-from folkmoot.core.server.server import Server
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.opening import require_working_locks
-from folkmoot.node import Node
-from folkmoot.offline.trial_process import TrialProcess, TrialRequest
+from folkmoot.runtime import loggers
+from folkmoot.runtime.data_directory import require_working_locks
+from folkmoot.server.node import Node
+from folkmoot.server.offline.trial_process import TrialProcess, TrialRequest
+from folkmoot.server.server import Server
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.host import TAKEOVER_TIMEOUT_S, Host, take_over
 from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.path_claim import check_not_replaced
-from folkmoot.transport.address import format_address, parse_address
 
 DEFAULT_PEER_PORT = 7410
 

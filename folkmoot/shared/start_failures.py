@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 
 from folkmoot.core.errors import DirectoryLocked, FolkmootError
-from folkmoot.system.clocks import boot_clock
+from folkmoot.runtime.system.clocks import boot_clock
 
 DELAYS_S = (0, 1, 2, 4, 8, 16)
 """The delay after each consecutive failure. The last one repeats."""

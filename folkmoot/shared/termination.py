@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from folkmoot.core.diagnostics import loggers
+from folkmoot.runtime import loggers
+from folkmoot.runtime.system.service_unit import ServiceUnit
 from folkmoot.shared.executable import PROCESS_LABEL
-from folkmoot.system.service_unit import ServiceUnit
 
 GRACE_S = 80.0
 """How long a signalled server waits for its service's clients. By default, systemd allows 90 s."""

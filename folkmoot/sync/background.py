@@ -18,12 +18,13 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from folkmoot.api.surroundings import REDIRECTION
-from folkmoot.core.client.background import BackgroundRetry, report_end
-from folkmoot.core.diagnostics.loggers import client as logger
+from folkmoot.client.background import BackgroundRetry, report_end
 from folkmoot.core.errors import FolkmootError, UsageError
-from folkmoot.core.runtime import native
-from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.primitives.watching.callbacks import Loop
+from folkmoot.runtime import native
+from folkmoot.runtime.loggers import client as logger
+from folkmoot.runtime.reloader import is_reloader_parent
+from folkmoot.runtime.system.processes import at_fork
 from folkmoot.sync import grace, uvicorn_check
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.runtime import thread
@@ -31,7 +32,6 @@ from folkmoot.sync.runtime.host_detection import detect_host
 from folkmoot.sync.runtime.lost import Lost
 from folkmoot.sync.runtime.process import ON_START, Process, this_process
 from folkmoot.sync.workers.preloading import after_uwsgi_fork, is_server_master
-from folkmoot.system.processes import at_fork
 
 L = TypeVar("L", bound=Loop)
 AfterFork = Enum("AfterFork", ["NOTHING", "WARN", "RESTART"])

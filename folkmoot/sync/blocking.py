@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.base.proxy import Proxy
-from folkmoot.sync.generated import Cluster
-from folkmoot.sync.resource import ResourceHandle
+from folkmoot.sync.generated import Cluster, ResourceHandle
 
 if TYPE_CHECKING:
     import folkmoot

@@ -14,15 +14,14 @@ from typing import Any, Generic, NoReturn, Self, TypeVar, Unpack
 
 import anyio
 
-from folkmoot.core.client import call_hook
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.client import call_hook
 from folkmoot.core.errors import ClosedError, UsageError
-from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.runtime.reloader import is_reloader_parent
 from folkmoot.sync.background import CAMPAIGN, Background
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import Term
@@ -76,7 +75,6 @@ def _call(function: Function, term: Term[Any]) -> None:
     finished_answer(function, call_and_free(function, term))
 
 
-@instead({})
 class Campaign(Background[_Candidate[V]], Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 

@@ -20,17 +20,17 @@ import anyio.lowlevel
 
 from folkmoot.api.closing import Closing
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
-from folkmoot.core.client.first_call import (
+from folkmoot.client.first_call import (
     is_from_local_limit,
     wait_for_limits,
 )
-from folkmoot.core.diagnostics import loggers
+from folkmoot.client.session.requests import Request
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import ClosedError, TooLarge, UsageError
-from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.messaging.worker_pool import Pool, finish_jobs, pools_of, unfinished_pools
+from folkmoot.runtime import loggers
 from folkmoot.sync.direct.lender import LoanPolicy
 from folkmoot.sync.runtime import thread
 

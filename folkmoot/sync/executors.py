@@ -20,7 +20,7 @@ from importlib import import_module
 from traceback import walk_stack
 from typing import Any
 
-from folkmoot.system.clocks import monotonic
+from folkmoot.runtime.system.clocks import monotonic
 
 THREADS, PROCESSES = "concurrent.futures.thread", "concurrent.futures.process"
 

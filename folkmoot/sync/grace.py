@@ -22,11 +22,10 @@ import threading
 from contextlib import suppress
 from functools import cache, partial
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError
-from folkmoot.core.runtime import native, real_time
 from folkmoot.primitives.grants.drain import wait_while
 from folkmoot.primitives.messaging.worker_pool import Pool
+from folkmoot.runtime import loggers, native, real_time
 from folkmoot.sync import executors
 from folkmoot.sync.cluster import worker_pools
 from folkmoot.sync.runtime import thread

@@ -1,4 +1,6 @@
-"""Blocking group memberships and service registrations, each owned by a session or lease."""
+"""The base of blocking memberships and service registrations, each owned by a session or lease."""
+
+# ruff: noqa: SLF001 - this module stands for the asynchronous classes, and has bodies of methods
 
 from __future__ import annotations
 
@@ -7,33 +9,35 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
-from folkmoot.core.diagnostics.usage_hints import NeedsEntering, answers_guesses, instead
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
-from folkmoot.primitives.watching.watch import Resync
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.coordination import group
+from folkmoot.primitives.coordination._assignment import Assignment
+from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.proxy import enter
-from folkmoot.sync.reader import Watch
+from folkmoot.sync.proxy import Proxy, enter
 from folkmoot.sync.runtime.statement import watched
 from folkmoot.sync.runtime.thread import this_process
 
-K = TypeVar("K", bound=_ephemeral_entry.EphemeralEntry[Any])
+K = TypeVar("K", bound=EphemeralEntry[Any], covariant=True)
 V = TypeVar("V")
 
 
-@instead({})
 class Kept(NeedsEntering, Generic[K]):
     """A named entry in a group or registry. `with` adds the entry, and removes it on exit."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[], K]) -> None:
         self._cluster = cluster
+        self._run = cluster.run
         self._entry = cluster.make(make)
-        self._entry._mark_used()  # noqa: SLF001 - this object warns in its place
+        self._entry._mark_used()  # this object warns in its place
         self._process = this_process()
         self._warn_if_unused(repr(self), "nothing was added: write `with`, or call obtain()")
 
-    def _use(self) -> K:
+    @property
+    def _async(self) -> K:
+        """The async entry. Reading this counts as a use."""
         self._mark_used()
         return self._entry
 
@@ -42,7 +46,7 @@ class Kept(NeedsEntering, Generic[K]):
         """The name under which the entry is listed. A generated name is available after
         entering.
         """
-        return self._use().name
+        return self._async.name
 
     @property
     def is_listed(self) -> bool:
@@ -63,8 +67,17 @@ class Kept(NeedsEntering, Generic[K]):
         Returns:
             This object.
         """
-        self._cluster.run(self._use().obtain)
+        self._run(self._async.obtain)
         return self
+
+    def update(self: Kept[EphemeralEntry[V]], value: V, *, timeout: Duration | None = None) -> None:
+        """Change the published value. Watchers receive `Changed`.
+
+        Args:
+            value: The new value.
+            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
+        """
+        self._run(partial(self._async.update, value, timeout=timeout))
 
     def leave(self, *, timeout: Duration | None = None) -> None:
         """Remove the entry. Idempotent.
@@ -75,10 +88,10 @@ class Kept(NeedsEntering, Generic[K]):
         Args:
             timeout: Seconds to wait for the response. The removal continues after a timeout.
         """
-        self._cluster.clean_up(partial(self._use().leave, timeout=timeout))
+        self._cluster.clean_up(partial(self._async.leave, timeout=timeout))
 
     def __enter__(self) -> Self:
-        enter(self._cluster, self, self._use())
+        enter(self._cluster, self, self._async)
         return self
 
     @watched
@@ -95,85 +108,20 @@ class Kept(NeedsEntering, Generic[K]):
         return repr(self._entry)
 
 
-@answers_guesses
-class Membership(Kept[group.Membership[V]], Generic[V]):
-    """A membership of a group, returned by `Group.join()`."""
-
-    def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys that `Group.assign()` gives this member, or none if it is not in the
-        group.
-
-        Args:
-            keys: The keys to distribute, such as partition or shard names.
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
-        wanted = list(keys)
-        return self._cluster.run(partial(self._use().share, wanted, **options))
-
-    def update(self, value: V, *, timeout: Duration | None = None) -> None:
-        """Change the published value. Watchers receive `Changed`.
-
-        Args:
-            value: The new value.
-            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-        """
-        self._cluster.run(partial(self._use().update, value, timeout=timeout))
-
-    def send(self, value: Any, to: str = "", **options: Unpack[WriteOptions]) -> int:
-        """Send a message from this member. See `Group.send()`.
-
-        Args:
-            value: The message.
-            to: The recipient's name. An empty string sends to all members.
-            **options: Write options: `fence` and `timeout`.
-
-        Returns:
-            The number of members addressed.
-        """
-        return self._cluster.run(partial(self._use().send, value, to, **options))
-
-    def messages(self, *, buffer: int | None = None) -> Watch[group.GroupMessage | Resync[None]]:
-        """Receive the messages sent to this member from the time the watch is entered.
-
-        Args:
-            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
-                further behind gets a `Resync`.
-
-        Returns:
-            A context manager and iterator of `GroupMessage` objects. A `Resync` means that messages
-            may have been missed, because of a slow reader, session expiry or a very large
-            transaction.
-        """
-        return Watch(self._cluster, partial(self._use().messages, buffer=buffer))
+def assign_keys(
+    proxy: Proxy[group.Group[V]], keys: Iterable[str], **options: Unpack[ReadOptions]
+) -> dict[str, list[str]]:
+    """Implement `Group.assign()`. Computing in the calling thread keeps the event loop free."""
+    names = proxy._run(lambda: proxy._async._names(**options))
+    return Assignment(names, keys).finish()
 
 
-@answers_guesses
-class Registration(Kept[registry.Registration]):
-    """A registered service instance, returned by `Registry.register()`."""
-
-    def update(self, value: registry.Instance, *, timeout: Duration | None = None) -> None:
-        """Change the published value. Watchers receive `Changed`.
-
-        Args:
-            value: The new value.
-            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-        """
-        self._cluster.run(partial(self._use().update, value, timeout=timeout))
-
-    def set_metadata(self, metadata: dict[str, Any], *, timeout: Duration | None = None) -> None:
-        """Replace the instance's metadata. Watchers receive `Changed`.
-
-        Args:
-            metadata: The new metadata.
-            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-        """
-        self._cluster.run(partial(self._use().set_metadata, metadata, timeout=timeout))
-
-    def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
-        """Set the instance's health. Watchers receive `Changed`.
-
-        Args:
-            is_healthy: Whether clients should use this instance.
-            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-        """
-        self._cluster.run(partial(self._use().set_healthy, is_healthy, timeout=timeout))
+def share_keys(
+    kept: Kept[group.Membership[V]], keys: Iterable[str], **options: Unpack[ReadOptions]
+) -> list[str]:
+    """Implement `Membership.share()`, computing in the calling thread like `assign_keys`."""
+    member = kept._async
+    was_listed = member.is_listed
+    names = kept._run(lambda: group.Group[V](member._resource)._names(**options))
+    shares = Assignment(names, keys).finish()
+    return shares.get(member.name, []) if was_listed and member.is_listed else []

@@ -46,6 +46,7 @@ class MapDict(MutableMapping[str, V]):
       write: use `modify`.
     * Iteration, `items()`, `values()` and `copy()` each read one revision. `dict(d)` reads key by
       key, so prefer `d.copy()`.
+    * `next(iter(d))` therefore reads every key. The map's `keys(limit=1)` reads only the first.
     * `update` and `|=` have the limits of `set_many`. Like assignment, they remove a key's TTL.
     * `d.copy()` and `|` return a private `dict`. The results of `copy.copy(d)` and
       `copy.deepcopy(d)` still write to the map, and the latter warns about that.

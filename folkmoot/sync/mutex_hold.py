@@ -9,14 +9,15 @@ from __future__ import annotations
 import math
 import threading
 from _thread import RLock
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from operator import call
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import GrantLost, NotHeld
-from folkmoot.core.runtime import real_time
+from folkmoot.runtime import loggers, real_time
 from folkmoot.sync.grants.classes import Grant
 from folkmoot.sync.runtime.host import Caller
+from folkmoot.sync.runtime.process import Process
 
 LONG_WAIT_S = 30.0
 """A wait for another thread of this process is logged after this time, because the cluster's list
@@ -28,30 +29,29 @@ _SLICE_S = 0.5
 class Hold:
     """One caller's ownership of a mutex, from its outermost acquisition to the matching release."""
 
-    def __init__(self, gate: MutexState) -> None:
-        self._gate = gate
-        self.owner: Caller | None = None
-        self.is_block = False
+    owner: Caller | None = None
+    depth = 0
+    grant: Grant | None = None
+    loss: GrantLost | None = None
+    """The error if `Condition.wait()` found the lock lost. The last release raises it."""
+    _has_gate: Sequence[bool] = ()
+    _opener: Iterator[None]
+    """An iterator whose only step releases the local lock, so that a repeated release does
+    nothing.
+    """
+
+    def __init__(self, gate: MutexState, is_block: bool = False) -> None:
+        self.gate = gate
+        self.is_block = is_block
         """Whether the outermost acquisition was a `with` statement. Only then does losing the lock
         interrupt the thread's other calls.
         """
-        self.depth = 0
-        self.grant: Grant | None = None
-        self.loss: GrantLost | None = None
-        """The error if `Condition.wait()` found the lock lost. The last release raises it."""
-        self._has_gate: list[bool] = []
-        self._opener: Iterator[None] = iter(())
-        """An iterator whose only step releases the local lock, so that a repeated release does
-        nothing.
-        """
-        self._counting = RLock()
-        """Protects `depth` from a finalizer that releases in the event loop's thread."""
 
     def count(self, change: int) -> int:
         """Add `change` to the number of nested acquisitions, unless that is 0. Return the
         number.
         """
-        with self._counting:
+        with self.gate.counting:
             if self.depth:
                 self.depth += change
             return self.depth
@@ -74,11 +74,11 @@ class Hold:
 
         One C call both acquires the lock and records the result, so Ctrl-C cannot separate the two.
         """
-        lock = self._gate.lock
-        self._has_gate = []
-        self._opener = map(call, [lock.release])
-        self._has_gate.extend(map(lock.acquire, [True], [timeout_s]))
-        return self._has_gate[0]
+        gate = self.gate
+        result: list[bool] = []
+        self._has_gate, self._opener = result, map(call, gate.release)
+        result.extend(map(gate.acquire, (timeout_s,)))
+        return result[0]
 
     def wait_at_gate(self, name: str, deadline: float | None, check: Callable[[], None]) -> bool:
         """Wait for the local lock, calling `check` at intervals. Return False at the deadline."""
@@ -87,7 +87,7 @@ class Hold:
             if self.take_gate(min(left_s, _SLICE_S)):
                 return True
             check()
-            if real_time.monotonic() >= log_at and (hold := self._gate.hold) and hold.owner:
+            if real_time.monotonic() >= log_at and (hold := self.gate.hold) and hold.owner:
                 log_at = math.inf
                 loggers.general.warning(
                     "thread %r has waited over %g s for the mutex %r, which thread %r of this "
@@ -106,6 +106,11 @@ class Hold:
 class MutexState:
     """The state of a mutex in one process."""
 
-    def __init__(self) -> None:
+    def __init__(self, process: Process) -> None:
+        self.process = process
         self.lock = threading.Lock()  # created at first use, after any gevent patch
+        self.acquire = partial(self.lock.acquire, True)
+        self.release = (self.lock.release,)
+        self.counting = RLock()
+        """Protects `Hold.depth` from a finalizer that releases in the event loop's thread."""
         self.hold: Hold | None = None

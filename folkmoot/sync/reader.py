@@ -7,9 +7,9 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 import attrs
 
+from folkmoot.client import observers
+from folkmoot.client.session.effects import StateChange
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client import observers
-from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import OMITTED
 from folkmoot.primitives.messaging import topic
@@ -20,7 +20,7 @@ from folkmoot.primitives.watching.watch import Resync
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.proxy import Reader
-from folkmoot.sync.runtime.blocks import Block
+from folkmoot.sync.runtime.blocks import Block, outer_frame
 from folkmoot.sync.runtime.thread import this_caller
 
 C = TypeVar("C")
@@ -47,8 +47,8 @@ class Watch(Reader[_watch.Watch[C], C], Generic[C]):
     def batches(self) -> Watch[list[C]]:
         """Yield lists of events that never split a write or a transaction. Call it before entering.
 
-        A list has all events that have arrived, so it can hold several writes. Each list costs one
-        small read. Events that are unread when the resource is deleted are dropped.
+        A list has all events that have arrived, so it can hold several writes. Events that are
+        unread when the resource is deleted are dropped.
 
         Returns:
             This watch. A `Resync` arrives in a list like any other event.
@@ -155,7 +155,7 @@ class Consumer(Reader[topic.Consumer[V], Delivery[V] | Resync[Gap]], Generic[V])
     def __enter__(self) -> Self:
         super().__enter__()
         # Record the block, so that entering the same cursor again inside it can be detected.
-        self._block = Block(this_caller(), self._async, lambda: None)
+        self._block = Block(this_caller(), self._async, lambda: None, outer_frame())
         self._process.blocks.enter(self._block)
         return self
 

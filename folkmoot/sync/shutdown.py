@@ -12,10 +12,6 @@ from typing import Any
 
 import anyio
 
-from folkmoot.core.cancellation import shelter
-from folkmoot.core.diagnostics import loggers
-from folkmoot.core.runtime import native, real_time
-from folkmoot.core.runtime.backend import gather_results
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import (
     CLOSE,
@@ -26,6 +22,9 @@ from folkmoot.primitives.grants.drain import (
     guards_of,
     wait_while,
 )
+from folkmoot.runtime import loggers, native, real_time
+from folkmoot.runtime.backend import gather_results
+from folkmoot.runtime.cancellation import shelter
 from folkmoot.sync.cluster import close_all, open_sessions, worker_pools
 from folkmoot.sync.runtime.host import is_own_thread
 from folkmoot.sync.runtime.log_thread import LOG_WITHIN_S

@@ -9,14 +9,24 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
-from folkmoot.core.client.deadline import LAST_ANSWER_S
-from folkmoot.core.types import Duration, seconds
+from folkmoot.client.deadline import LAST_ANSWER_S
+from folkmoot.client.session.loan import NeedsLoop
+from folkmoot.core.errors import LockTimeout, SemaphoreTimeout
+from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.primitives.base.options import Fence, Timestamp, time_to_live
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.data.id_generator import IdGenerator
+from folkmoot.primitives.data.value import Value
 from folkmoot.primitives.grants import guarded_grant
+from folkmoot.primitives.locking.allowance import Allowance
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.rate_limiter import RateLimiter
 from folkmoot.primitives.maps.map import Deletion, Map
 from folkmoot.primitives.messaging.schedule import Schedule, ScheduleSlot
+from folkmoot.sync.direct.calls import DirectCall
+from folkmoot.sync.direct.modify import DirectModify
+from folkmoot.sync.direct.patches import inner_proxy
+from folkmoot.sync.direct.permits import DirectPermits
 from folkmoot.sync.grants.classes import Firing, Grant
 from folkmoot.sync.grants.context_managers import Guarded
 from folkmoot.sync.grants.functions import call_here, finished_answer
@@ -68,8 +78,49 @@ def hold_lock(
     return Guarded(lock.cluster, Grant, hold, f"{lock!r}.hold()", request)
 
 
+def acquire_nowait(proxy: Proxy[Any], *permits: int, lease: Lease | None, **options: Any) -> Grant:
+    """Implement `acquire_nowait()` of a lock or a semaphore."""
+
+    def acquire() -> Any:
+        return proxy._async.acquire_nowait(*permits, lease=async_lease(lease), **options)
+
+    request, (part,) = None, permits or (1,)
+    if lease is None and options.get("request_key") is None and type(part) is int and part > 0:
+        request = LockRequest(proxy, 0, None, "", permits, part)
+    try:
+        return obtain(proxy.cluster, Grant, acquire, request)
+    except (LockTimeout, SemaphoreTimeout) as error:
+        raise proxy._counterpart._not_free(*permits) from error
+
+
+def acquire_permits(
+    limiter: Proxy[RateLimiter], count: int, *, timeout: Duration | None
+) -> Allowance:
+    """Implement `RateLimiter.acquire()`. Permits that are available need no event loop."""
+    counterpart = limiter._counterpart
+    if counterpart._takes_at_once and (loan := limiter._borrow()) is not None:
+        try:
+            if not counterpart._is_quota:
+                return DirectPermits(loan, counterpart, count, timeout).run()
+            direct, count = (
+                DirectCall(loan, limiter._session, counterpart),
+                integer(count, "count", 1),
+            )
+            return cast("Allowance", direct.run(lambda proxy: proxy._wait(count, timeout)))
+        except NeedsLoop:
+            limiter._session.back_off()
+    return limiter._run(lambda: limiter._async.acquire(count, timeout=timeout))
+
+
+def next_id(ids: Proxy[IdGenerator], **options: Any) -> int:
+    """Implement `IdGenerator.next()`. A generator that reserves single IDs keeps no state."""
+    if ids._counterpart._block == 1 and not options and ids._borrow() is not None:
+        return ids._run_method(lambda proxy: proxy.block(1))[0]
+    return ids._run(lambda: ids._async.next(**options))
+
+
 def modify_key(
-    proxy: Proxy[Map[V]],
+    proxy: Proxy[Map[V]] | Proxy[Value[V]],
     key: str,
     function: Callable[[V | None], V | Deletion],
     *,
@@ -80,10 +131,20 @@ def modify_key(
     timeout: Duration | None,
     keep_unknown: bool,
 ) -> V | None:
-    """Implement `Map.modify()`. The function runs in the calling thread, so it may block."""
-    modify, compute = proxy._async._modify, call_here(function)
+    """Implement `modify()`. The function runs in the calling thread, so it may block."""
     options = attempts, fence, keep_unknown, ttl, expires_at
-    return proxy._run(lambda: modify(key, compute, *options, timeout=timeout))
+
+    def modify(target: Any, compute: Callable[[Any], Awaitable[Any]]) -> Awaitable[V | None]:
+        values = cast("Map[V]", inner_proxy(target))
+        return values._modify(key, compute, *options, timeout=timeout)
+
+    if (loan := proxy._borrow()) is not None:
+        try:
+            direct = DirectModify(loan, proxy._session, proxy._counterpart)
+            return cast("V | None", direct.run_with(modify, function))
+        except NeedsLoop:
+            proxy._session.back_off()
+    return proxy._run(lambda: modify(proxy._async, call_here(function)))
 
 
 def get_or_compute(

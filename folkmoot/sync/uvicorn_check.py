@@ -11,9 +11,8 @@ import signal
 import sys
 from typing import Any
 
-from folkmoot.core.diagnostics import loggers
-from folkmoot.core.runtime import real_time
 from folkmoot.primitives.watching.callbacks import Loop
+from folkmoot.runtime import loggers, real_time
 from folkmoot.sync.runtime.process import Process, this_process
 
 _POLL_S = 0.5

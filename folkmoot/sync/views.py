@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, Self, TypeVar
 
-from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.maps import views
@@ -25,10 +24,10 @@ from folkmoot.primitives.maps.view_contents import (
     ValueContents,
 )
 from folkmoot.primitives.maps.view_follower import Follower
+from folkmoot.runtime.system.processes import at_fork
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.process import Process
-from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")
 
@@ -141,7 +140,6 @@ def _after_fork() -> None:
 at_fork(after_in_child=_after_fork)
 
 
-@instead({})
 class View(Contents):
     """A local copy that follows the cluster. `with`, or the first use in a process, loads it."""
 

@@ -15,9 +15,9 @@ from contextlib import suppress
 from functools import partial
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.runtime import native
-from folkmoot.system.processes import at_fork
-from folkmoot.system.unix_sockets import receive_descriptors, send_descriptor
+from folkmoot.runtime import native
+from folkmoot.runtime.system.processes import at_fork
+from folkmoot.runtime.system.unix_sockets import receive_descriptors, send_descriptor
 
 
 class ForkLink:

@@ -24,7 +24,9 @@ import attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
+from folkmoot.core.public_names import publish
 from folkmoot.core.state.applying.answers import carry, carry_error
 from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.applying.context_checks import check_note, check_work, pack_event
@@ -32,9 +34,9 @@ from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine import Machine, Registry, Retention, declares, hooks_of
 from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.core.state.sessions.events import wrong_kind
+from folkmoot.runtime import loggers
 from folkmoot.testing.machine_context import Contexts
 from folkmoot.testing.machine_log import MachineLog, checked_deadline, new_machine
-from folkmoot.transport.codec import pack, unpack
 
 Operation = tuple[str, list[Any]]
 """The name of a command or a query, and its arguments."""
@@ -83,7 +85,7 @@ class MachineHarness:
             thorough: Compare state at every step. If false, compare only on `restart()`, which is
                 faster for large states.
         """
-        registry = Registry.of([kind])
+        registry = Registry.of([kind], loggers.warn_of_machine)
         if config:
             types = ResourceTypes(registry, _LIMITS)
             types.check(kind.__name__, kind.type_name, kind.type_version, dict(config))
@@ -772,3 +774,6 @@ def _check_idle(harness: MachineHarness) -> None:
 
 def _flat(answer: Any) -> Iterable[Any]:
     return answer if isinstance(answer, list) else [answer]
+
+
+publish(globals(), "folkmoot.testing")

@@ -13,13 +13,13 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.snapshot_data import ONE
 from folkmoot.core.state.applying.context import ITEMS_MAX
 from folkmoot.core.state.applying.context_checks import check_item_count
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine import Machine, Retention
 from folkmoot.core.state.resources.owned_items import OwnedItems
-from folkmoot.transport.codec import pack, unpack
 
 Item = tuple[int, int]
 """Identifies a retained item by its entry's log index and its ordinal within that entry."""

@@ -21,13 +21,13 @@ from folkmoot.api.cluster import Cluster
 from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Machine
-from folkmoot.node import Node
+from folkmoot.runtime.system.processes import at_fork
+from folkmoot.server.node import Node
 from folkmoot.sync import views
 from folkmoot.sync.cluster import _CLUSTERS, _OPEN
 from folkmoot.sync.mutex import _HELD
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.workers import sharing
-from folkmoot.system.processes import at_fork
 from folkmoot.transport.tcp import TcpTransport, _TcpListener
 
 _TRANSPORTS: WeakSet[TcpTransport] = WeakSet()

@@ -10,6 +10,7 @@ import attrs
 import folkmoot.sync
 from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.core.public_names import publish
 
 READY_S = 30.0
 
@@ -81,3 +82,6 @@ def three_servers(count: int = 3, *, machines: Sequence[str] = ()) -> Iterator[S
             yield servers
         finally:
             folkmoot.sync.runtime.thread.run(cluster.stop, is_interruptible=False)
+
+
+publish(globals(), "folkmoot.testing")

@@ -31,7 +31,7 @@ from random import Random
 from typing import Any, Generic, Self, TypeVar
 
 from folkmoot.api.surroundings import SURROUNDINGS, Surroundings
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import ClientConfig, Member, NodeConfig, StorageConfig
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import (
@@ -44,10 +44,11 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
+from folkmoot.core.public_names import publish
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
-from folkmoot.node import Node
+from folkmoot.server.node import Node
+from folkmoot.server.storage.disk.memory import MemoryFiles
 from folkmoot.testing.virtual_time import ENDS_WITHIN_S, Host, VirtualLoop
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 
@@ -475,7 +476,7 @@ class Simulation:
         server, _ = self._nodes[node_id]
         self._fault(f"node-{node_id}, the leader, is killed")
         self._kill(server)
-        self._files[NodeId(node_id)].kill()
+        self._files[NodeId(node_id)].close()
         if back_after is not None:
             self._later(back_after, self.restart, node_id)
         return node_id
@@ -630,3 +631,6 @@ def _leads(node: Node) -> bool:
     with suppress(AttributeError):  # a node has no `server` until it starts
         return bool(node.status()["role"] == "leader")
     return False
+
+
+publish(globals(), "folkmoot.testing")

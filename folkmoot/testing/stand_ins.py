@@ -30,9 +30,9 @@ from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives.grants.drain import wait_while
+from folkmoot.runtime.system.processes import at_fork
 from folkmoot.sync.cluster import _CLUSTERS, ClusterBase
 from folkmoot.sync.runtime import thread
-from folkmoot.system.processes import at_fork
 from folkmoot.testing.fork_link import ForkLink
 from folkmoot.testing.redirection import _Server, open_port
 

@@ -26,7 +26,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import anyio.to_thread
 
-from folkmoot.system.interrupts import available_signals, signal_thread
+from folkmoot.runtime.system.interrupts import available_signals, signal_thread
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")

@@ -22,17 +22,14 @@ import abc
 import math
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import protect_task
-from folkmoot.core.cancellation.uncancelled import UncancelledTasks
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError
-from folkmoot.transport.frame import FrameReader
-from folkmoot.transport.link import (
+from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.link import (
     CLOSE_TIMEOUT_S,
     SEND_BUFFER_BYTES_MAX,
     UNSENT_HIGH_BYTES,
@@ -41,6 +38,12 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
+from folkmoot.runtime import loggers
+from folkmoot.runtime.cancellation.shelter import protect_task
+from folkmoot.runtime.cancellation.uncancelled import UncancelledTasks
+
+if TYPE_CHECKING:
+    from folkmoot.transport.tls import Tls
 
 logger = loggers.transport
 
@@ -209,6 +212,7 @@ class BaseLink(abc.ABC):
     """
 
     identity: str | None = None
+    tls: Tls | None = None
     certificate_ends_at = math.inf
     immediate = False
     farewell: Callable[[FolkmootError], bytes] | None = None

@@ -20,8 +20,8 @@ from typing import Protocol
 
 import anyio
 
-from folkmoot.core.cancellation.uncancelled import UncancelledTasks
-from folkmoot.core.runtime.backend import running_backend
+from folkmoot.runtime.backend import running_backend
+from folkmoot.runtime.cancellation.uncancelled import UncancelledTasks
 
 Callback = Callable[[], None]
 

@@ -6,8 +6,8 @@ import os
 import re
 
 from folkmoot.core.config import TlsConfig
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
+from folkmoot.runtime import loggers
 from folkmoot.transport.text import decode_text
 
 _TOKEN = re.compile(r"[\w.@-]+:[!-~]+", re.ASCII)
@@ -23,16 +23,17 @@ class ClientToken:
         self._token = _read(self._path) if self._path else config.token
         self.cluster = self._token.partition(":")[0]
         """The cluster name with which the token begins, or "" if there is no token."""
-        self._logged_error = ""
+        self._logged: tuple[object, ...] = ()
+        """The arguments of the last error that was logged."""
 
     def current(self) -> str:
         """Return the token, or "". If the file has become unusable, return its previous token."""
         if self._path:
             try:
-                self._token, self._logged_error = self._renewed(), ""
+                self._token, self._logged = self._renewed(), ()
             except ConfigError as error:
-                if str(error) != self._logged_error:
-                    self._logged_error = str(error)
+                if error.args != self._logged:
+                    self._logged = error.args
                     loggers.transport.error("%s; the previous token stays in use", error)
         return self._token
 

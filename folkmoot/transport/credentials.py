@@ -28,10 +28,10 @@ from typing import Any, Literal
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import TlsConfig
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
-from folkmoot.system.disk import read_key_file
-from folkmoot.system.ownership import secret_advice
+from folkmoot.runtime import loggers
+from folkmoot.runtime.system.disk import read_key_file
+from folkmoot.runtime.system.ownership import secret_advice
 from folkmoot.transport.client_token import ClientToken
 
 logger = loggers.transport

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.cancellation.shelter import protect_task
+from folkmoot.runtime.cancellation.shelter import protect_task
 from folkmoot.transport.resolver import NAMES_MAX, RETRY_S, Name, Resolver, is_ip_address
 
 T = TypeVar("T")

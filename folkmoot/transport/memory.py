@@ -26,9 +26,8 @@ from typing import Self
 import anyio
 
 from folkmoot.core.errors import ConfigError, ConnectionLost
-from folkmoot.transport.address import format_address, parse_address
-from folkmoot.transport.callbacks import start_turns
-from folkmoot.transport.link import (
+from folkmoot.core.protocol.address import format_address, parse_address
+from folkmoot.core.protocol.link import (
     CLOSE_TIMEOUT_S,
     SEND_BUFFER_BYTES_MAX,
     Link,
@@ -36,6 +35,7 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
+from folkmoot.transport.callbacks import start_turns
 from folkmoot.transport.memory_link import Host, Lane, MemoryLink
 
 _PORTS_FROM = 40_000

@@ -16,10 +16,10 @@ import socket
 from collections.abc import Callable
 from typing import cast
 
-from folkmoot.system.socket_options import set_options
-from folkmoot.transport.address import cause_of, printable
+from folkmoot.core.protocol.address import cause_of, printable
+from folkmoot.core.protocol.link import UNSENT_HIGH_BYTES, UNSENT_LOW_BYTES
+from folkmoot.runtime.system.socket_options import set_options
 from folkmoot.transport.base import BaseLink, BaseTransport
-from folkmoot.transport.link import UNSENT_HIGH_BYTES, UNSENT_LOW_BYTES
 
 
 class ProtocolLink(BaseLink, asyncio.BufferedProtocol):

@@ -21,8 +21,8 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.runtime import native
-from folkmoot.core.runtime.backend import running_backend
+from folkmoot.runtime import native
+from folkmoot.runtime.backend import running_backend
 
 REFRESH_S = 15.0
 """Interval between background lookups. `getaddrinfo` does not report a record's TTL."""

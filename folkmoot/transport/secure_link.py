@@ -7,7 +7,7 @@ import asyncio
 import anyio
 
 from folkmoot.transport.base import BaseTransport
-from folkmoot.transport.handshakes import CUT_SHORT
+from folkmoot.transport.handshakes import HandshakeFailed
 from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.tls import RECORD_BYTES, Tls
 
@@ -35,7 +35,7 @@ class SecureLink(ProtocolLink):
             self._advance_handshake(b"")
             await self._handshake_done.wait()
             if self.closed or self._tls.proof is None:
-                raise ConnectionError(self._tls.failure or CUT_SHORT)
+                raise HandshakeFailed(self._tls)
         except BaseException:
             self.abort("no handshake")
             raise

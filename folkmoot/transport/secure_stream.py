@@ -1,11 +1,11 @@
-"""TLS over an anyio byte stream, for links on trio, the admin HTTP server and the command line."""
+"""TLS over an anyio byte stream, for links on trio and the admin HTTP server."""
 
 from __future__ import annotations
 
 import anyio
 from anyio.abc import ByteStream
 
-from folkmoot.transport.handshakes import CUT_SHORT
+from folkmoot.transport.handshakes import HandshakeFailed
 from folkmoot.transport.tls import RECORD_BYTES, Tls
 
 
@@ -25,7 +25,8 @@ class SecureStream(ByteStream):
             while True:
                 if answer := self._tls.shake(data):
                     await self._stream.send(answer)
-                self._check()
+                if self._tls.failure:
+                    raise HandshakeFailed(self._tls)
                 if self._tls.proof is not None:
                     break
                 data = await self._stream.receive(RECORD_BYTES)
@@ -33,7 +34,7 @@ class SecureStream(ByteStream):
             self._tls.discard()  # on trio, a cancelled task would hold this memory until a GC run
             await anyio.aclose_forcefully(self._stream)
             if isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
-                raise ConnectionError(CUT_SHORT) from error
+                raise HandshakeFailed(self._tls) from error
             raise
         self._received = self._tls.decrypt(b"")  # data that arrived together with the handshake
 

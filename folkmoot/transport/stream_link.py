@@ -9,8 +9,8 @@ from __future__ import annotations
 import anyio
 from anyio.abc import ByteStream
 
-from folkmoot.core.cancellation.shelter import protect_task
-from folkmoot.transport.address import cause_of
+from folkmoot.core.protocol.address import cause_of
+from folkmoot.runtime.cancellation.shelter import protect_task
 from folkmoot.transport.base import BaseLink, BaseTransport
 
 RECEIVE_BYTES = 64 << 10

@@ -6,7 +6,7 @@ setting them disables the kernel's automatic tuning, which measured faster.
 
 This module has its own accept loop, because event loops handle running out of file descriptors
 differently: one logs a traceback every second, and another stops listening. This loop pauses before
-the last descriptors are used (`system/descriptors.py`), and logs at most once a minute. New
+the last descriptors are used (`runtime/system/descriptors.py`), and logs at most once a minute. New
 connections wait in the kernel's backlog meanwhile.
 
 When a server dies, all its clients reconnect to another at once. On asyncio, connections are
@@ -37,24 +37,15 @@ from weakref import WeakValueDictionary
 import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
-from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.obstacles import Obstacle, with_obstacle
 from folkmoot.core.errors import ConfigError, ConnectionLost, PermissionDenied
-from folkmoot.core.runtime.backend import running_backend
-from folkmoot.system import event_loop
-from folkmoot.system.descriptors import is_one_of_the_last, room_for_links
-from folkmoot.system.local_users import LocalUsers
-from folkmoot.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
-from folkmoot.transport.address import (
+from folkmoot.core.protocol.address import (
     cause_of,
     os_error_of,
     parse_address,
     printable,
 )
-from folkmoot.transport.base import BaseLink, BaseTransport
-from folkmoot.transport.credentials import Credentials, Proof
-from folkmoot.transport.dialer import Dialer
-from folkmoot.transport.handshakes import Handshakes
-from folkmoot.transport.link import (
+from folkmoot.core.protocol.link import (
     CLOSE_TIMEOUT_S,
     SEND_BUFFER_BYTES_MAX,
     HandshakeObserver,
@@ -63,6 +54,16 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
+from folkmoot.runtime import loggers
+from folkmoot.runtime.backend import running_backend
+from folkmoot.runtime.system import event_loop
+from folkmoot.runtime.system.descriptors import is_one_of_the_last, room_for_links
+from folkmoot.runtime.system.local_users import LocalUsers
+from folkmoot.runtime.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
+from folkmoot.transport.base import BaseLink, BaseTransport
+from folkmoot.transport.credentials import Credentials, Proof
+from folkmoot.transport.dialer import Dialer
+from folkmoot.transport.handshakes import HandshakeFailed, Handshakes
 from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 from folkmoot.transport.refusal_log import RefusalLog
 from folkmoot.transport.resolver import Resolver
@@ -155,7 +156,9 @@ class TcpTransport(BaseTransport):
                 )
                 link = await self._protocol_link(sock, receiver, frame_bytes_max)
         except _UNREACHABLE as error:
-            raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error
+            lost = ConnectionLost(f"cannot connect to {address}: {cause_of(error)}")
+            obstacle = error.obstacle if isinstance(error, HandshakeFailed) else Obstacle.NONE
+            raise with_obstacle(lost, obstacle) from error
         self._last_links[address] = link
         return link
 
@@ -195,7 +198,7 @@ class TcpTransport(BaseTransport):
         if tls is not None:
             assert tls.proof is not None, f"{link} has not finished its handshake"
             link.identity, self._proofs[link] = tls.proof.subject, tls.proof
-            link.certificate_ends_at = tls.proof.ends_at
+            link.tls, link.certificate_ends_at = tls, tls.proof.ends_at
 
     def discard(self, link: BaseLink) -> None:
         """Stop tracking a link that was reported closed."""

@@ -23,7 +23,7 @@ import folkmoot
 from benchmarks.scale import growth, sizes
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from folkmoot.testing import simulate, virtual_time
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
@@ -32,7 +32,7 @@ from tests.support.wire import members
 pytestmark = pytest.mark.slow
 
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
-UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"
+UNCOUNTED = "folkmoot.testing", "folkmoot.core.protocol.codec"
 """The simulation is not the product, and the codec's work varies with random secrets."""
 
 
@@ -245,7 +245,7 @@ def test_no_operation_costs_more_in_a_store_that_has_grown(kind, quotas):
     assert {name: many - few for name, (few, many) in costs.items() if many - few > 6 * size} == {}
 
 
-@pytest.mark.parametrize(("operation", "most"), [("set", 225), ("get", 180), ("lock", 525)])
+@pytest.mark.parametrize(("operation", "most"), [("set", 200), ("get", 115), ("lock", 470)])
 async def test_calls_of_one_operation(operation, most, monkeypatch) -> None:
     """All calls of this package's functions, by the client and its only server: 550 for a `set`
     once. So what does not belong to it, and would make it slower by little, is seen."""

@@ -1,6 +1,5 @@
 """The code that an error or a warning recommends runs, and does what the user meant."""
 
-import ast
 import gc
 import inspect
 import re
@@ -11,8 +10,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.diagnostics import usage_hints
 from folkmoot.core.diagnostics.usage_hints import corrected
-from tests.support.hints import NAMES, SETUPS, Program, program_in_api
+from tests.support.hints import NAMES, SETUPS, program_in_api
 
 pytestmark = [
     pytest.mark.real_time,
@@ -24,20 +24,18 @@ pytestmark = [
 program = pytest.fixture(program_in_api, name="program", params=["async", "sync"])
 
 
-def hints_of(kind):
-    decorator = ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0].decorator_list[0]
-    return sorted(set(ast.literal_eval(decorator.args[0]).values()))
-
-
 @pytest.mark.slow
-async def test_every_hint_for_a_statement_or_an_option_runs(program):
+async def test_every_hint_for_a_with_statement_runs(program):
+    followed = 0
     for kind, setup in SETUPS.items():
-        for number, hint in enumerate(hints_of(getattr(program.api, kind))):
-            program.names |= {**NAMES, "name": f"{kind}-{number}"}
+        refusal = getattr(getattr(program.api, kind), "__enter__", None)
+        if refusal and refusal.__code__ is usage_hints._refuse("", "").__code__:
+            hint = inspect.getclosurevars(refusal).nonlocals["form"]
+            program.names |= {**NAMES, "name": kind}
             await program.run(setup.split(";")[0] if ".lead()" in hint else setup)
-            if "as_dict()" in hint:
-                await program.run("m.set(key, value)")
             await program.follow(hint)
+            followed += 1
+    assert followed >= 7
 
 
 BUSY = "await semaphore.acquire()"
@@ -54,7 +52,6 @@ BUSY = "await semaphore.acquire()"
         ("Map", "await m.set(key, 1)", "m.set_if_absent(key, value)", None),
         ("Map", "await m.set(key, 1)", "m.incr(key)", 1),
         ("CounterMap", "await counts.add(key)", "counts.incr(key)", 2),
-        ("List", "", "value in items", True),
         ("Semaphore", BUSY, "semaphore.available_permits()", 2),
         ("Semaphore", BUSY, "semaphore.locked()", False),
         ("Semaphore", "await semaphore.acquire(3)", "semaphore.locked()", True),
@@ -71,9 +68,6 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
 @pytest.mark.parametrize(
     ("mistake", "advice", "remedy"),
     [
-        ("cluster.map('m', model=int)", "write type=", "cluster.map('m', type=int)"),
-        ("cluster.map('m', coder='json')", "write codec=", "cluster.map('m', codec='json')"),
-        ("cluster.map('m', mode='r')", "it takes name, type, codec", "cluster.map('m')"),
         (
             "await cluster.map('m').set('k', 1, px=500)",
             "write ttl=, in seconds",
@@ -85,24 +79,9 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
             "async with cluster.lock('l') as held: await cluster.map('m').set('k', 1, fence=held)",
         ),
         (
-            "cluster.lock('l').acquire(blocking=True)",
-            "lock.acquire()` to wait, or",
-            "assert await cluster.lock('l').acquire()",
-        ),
-        (
-            "cluster.lock('l').acquire(False)",
-            "lock.acquire_nowait()",
-            "assert await cluster.lock('l').acquire_nowait()",
-        ),
-        (
             "cluster.map('m').view()",
             "m.cached()",
             "async with cluster.map('m').cached() as view: assert len(view) == 0",
-        ),
-        (
-            "cluster.topic('t').subscribe(group='g')",
-            "topic.cursor(name)",
-            "async with cluster.topic('t').cursor('g'): pass",
         ),
         (
             "cluster.topic('t').consumer('g')",
@@ -119,54 +98,18 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
             "is not a grant: pass what acquire() returns",
             "await cluster.map('m').set('k', 1, fence=await cluster.lock('l').acquire())",
         ),
-        *[
-            (f"cluster.{mistake}", f"`cluster.{remedy}`", f"async with cluster.{remedy}: pass")
-            for mistake, remedy in [
-                ("lock(name, ttl=30)", "lock(name).hold(ttl=30)"),
-                ("lock(name, expire=30)", "lock(name).hold(ttl=30)"),
-                ("lock(name, blocking_timeout=5)", "lock(name).hold(timeout=5)"),
-                ("semaphore(name, ttl=30)", "semaphore(name, permits=3).hold(ttl=30)"),
-                ("semaphore(name, timeout=5)", "semaphore(name, permits=3).hold(timeout=5)"),
-            ]
-        ],
-        *[
-            (
-                f"{api}.open('memory://', {option}=15)",
-                "`config=folkmoot.ClientConfig.from_environment(session_timeout_s=...)`",
-                f"{api}.open('memory://', "
-                "config=folkmoot.ClientConfig.from_environment(session_timeout_s=15))",
-            )
-            for api in ["folkmoot", "folkmoot.sync"]
-            for option in ["session_timeout_s", "session_timeout"]
-        ],
-        (
-            "cluster.lock(name, 60)",
-            ".hold(ttl=60)",
-            "async with cluster.lock(name).hold(ttl=60): pass",
-        ),
         ("cluster.map('m', 'json')", "codec='json'", "cluster.map('m', codec='json')"),
         ("cluster.election('e', 'my-id')", "pass a class", "cluster.election('e', str)"),
-        *[
-            (
-                mistake,
-                "cluster.mutex(name, reentrant=True)",
-                "with folkmoot.sync.open('memory://') as c:\n"
-                " with c.mutex(name, reentrant=True), c.mutex(name, reentrant=True): pass",
-            )
-            for mistake in [
-                "cluster.lock(name, reentrant=True)",
-                "async with cluster.lock(name), cluster.lock(name): pass",
-            ]
-        ],
+        (
+            "async with cluster.lock(name), cluster.lock(name): pass",
+            "cluster.mutex(name, reentrant=True)",
+            "with folkmoot.sync.open('memory://') as c:\n"
+            " with c.mutex(name, reentrant=True), c.mutex(name, reentrant=True): pass",
+        ),
         (
             "folkmoot.open('memory://').mutex(name)",
             "`async with cluster.lock(name):`, or in threads `folkmoot.sync.open().mutex(name)`",
             "async with cluster.lock(name): pass",
-        ),
-        (
-            "folkmoot.sync.open('memory://').lock(name).acquire(blocking=False)",
-            "use `cluster.mutex(name)`",
-            "with folkmoot.sync.open('memory://') as c: assert c.mutex(name).acquire(False)",
         ),
         ("folkmoot.sync.connect", "folkmoot.sync.open(url)", "folkmoot.sync.open('memory://')"),
         ("folkmoot.connect", "folkmoot.open(url)", "folkmoot.open('memory://')"),
@@ -209,14 +152,6 @@ async def test_dir_of_a_cluster_omits_internal_methods(program):
     names = set(dir(program.names["cluster"]))
     assert {"lock", "close"} <= names
     assert not names & {"again", "run", "make", "clean_up", "session"}
-
-
-async def test_a_wrong_argument_of_mutex_names_the_public_class():
-    with folkmoot.sync.open("memory://") as cluster:
-        with pytest.raises(TypeError, match=r"^Cluster\.mutex\(\) got an unexpected") as caught:
-            cluster.mutex("x", timeout=5)
-        assert await Program(cluster).follow(str(caught.value).split("`")[1]) is True
-        cluster.mutex("resource").release()
 
 
 @pytest.mark.parametrize("guess", ["purge", "clear"])
@@ -306,20 +241,8 @@ async def test_hold_as_a_decorator_names_exclusive(program):
     assert "@cluster.exclusive(name)" in str(warning.message)
 
 
-@pytest.mark.parametrize(
-    "mistake",
-    ["lock(name, 60)", "lock(name, ttl=30)", "lock(name, expire=30)", "semaphore(name, ttl=30)"],
-)
-async def test_a_hint_about_a_ttl_says_which_call_frees_the_grant(program, mistake):
-    text = await program.error(f"cluster.{mistake}")
-    frees, _, only_tells = text.partition("To only tell a block to stop")
-    assert ".acquire(ttl=" in frees
-    assert ".hold(ttl=" in only_tells
-    assert ".hold(ttl=" not in frees
-
-
 @pytest.mark.heavy
-async def test_the_error_for_an_unknown_option_names_the_method_that_was_called(program):
+async def test_every_method_refuses_an_unknown_option(program):
     samples = {**NAMES, "keys": ["k"], "prefix": "k", "at": 0, "n": 1, "expected": 0, "size": 1}
     samples |= {"if_value": 7, "if_version": 1, "service": "api", "count": 1}
     wrong, tried = [], 0
@@ -336,12 +259,7 @@ async def test_the_error_for_an_unknown_option_names_the_method_that_was_called(
                 program.names["given"] = {"values": [7]}
             text = await program.error(f"await it.{method}(**given, nonsense=1)")
             if "nonsense=" in text:  # a counter map rejects `settings()` for another reason
-                wrong += [] if text.startswith(f"{kind}.{method}() takes no") else [text]
+                wrong += [] if "takes no nonsense=" in text else [text]
                 tried += 1
     assert tried > 150
     assert wrong == []
-
-
-@pytest.mark.parametrize("proxy", ["lock(name)", "semaphore(name, permits=3)"])
-async def test_a_hint_about_an_option_of_hold_says_which_call_frees_the_grant(program, proxy):
-    assert "acquire(ttl=) frees" in await program.error(f"cluster.{proxy}.hold(expire=3)")

@@ -13,9 +13,9 @@ import time_machine
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.runtime import real_time
-from folkmoot.core.runtime.loop_clock import loop_clock
-from folkmoot.core.runtime.wakeup import Wakeup
+from folkmoot.runtime import real_time
+from folkmoot.runtime.loop_clock import loop_clock
+from folkmoot.runtime.wakeup import Wakeup
 
 pytestmark = pytest.mark.slow  # freezegun scans every loaded module
 

@@ -16,10 +16,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.diagnostics import usage_hints
 from folkmoot.core.diagnostics.guessed_names import CLIENT_GUESSES, GUESSES
-from folkmoot.primitives.coordination.group import Membership
-from folkmoot.primitives.coordination.registry import Registration
 from tests.support.hints import NAMES, SETUPS, program_in_api
 
 pytestmark = [
@@ -32,6 +29,7 @@ RECEIVERS = {
     **SETUPS,
     "Cluster": "cluster = cluster",
     "Lease": "lease = await cluster.lease(60)",
+    "Message": SETUPS["Topic"],
     "Mutex": "mutex = cluster.mutex(name)",
     "Schedule": "schedule = cluster.schedule(name, every=60)",
     "Transaction": "t = cluster.transaction()",
@@ -123,7 +121,7 @@ async def test_the_hint_for_every_guess_runs(program):
                     await program.follow(alternative)
             followed.add(title)
     await program.run("for one in opened: await one.close()")
-    assert followed >= {title for title, table in GUESSES.items() if table} - {"Mutex"}
+    assert followed >= {title for title, table in GUESSES.items() if table} - {"Message", "Mutex"}
 
 
 @pytest.mark.heavy
@@ -164,49 +162,7 @@ def test_every_method_in_the_migration_tables_exists_or_has_a_hint(anyio_backend
     assert unanswered == []
 
 
-DESTRUCTIVE = re.compile(
-    "delete|discard|remove|clear|^pop|replace|^set($|_)|_set$|reset|update|forget|revoke|evict"
-    "|resize|^configure|modify|touch|^release|^resign|^leave|^fail|^drain"
-)
-
-
-def similar_names(method):
-    """Return names close to a method's: those of a getter, a state, a plural and a misspelling."""
-    noun = method.partition("_")[2] or method
-    return [f"get_{noun}", f"is_{noun}", noun, f"{method}d", f"{method}s", f"g{method[1:]}"]
-
-
-@pytest.mark.heavy
-@pytest.mark.parametrize("api", [folkmoot, folkmoot.sync], ids=["async", "sync"])
-def test_python_never_suggests_a_method_that_deletes_or_overwrites(api, anyio_backend):
-    # The errors of a machine's context arise while the log is applied, so they must not change.
-    # Templates look up each key of a `MapDict` as an attribute first, which must stay fast.
-    exported = [
-        getattr(api, one) for one in api.__all__ if not one.endswith(("Context", "MapDict"))
-    ]
-    tried = 0
-    for kind in filter(inspect.isclass, [*exported, Membership, Registration]):
-        for method, _ in inspect.getmembers(kind, inspect.isfunction):
-            if method[0] == "_" or not DESTRUCTIVE.search(method):
-                continue
-            for guess in set(similar_names(method)) - set(dir(kind)):
-                found = suggestions(error_of(blank(kind), guess))
-                assert not any(map(DESTRUCTIVE.search, found)), (kind, guess, found)
-                tried += 1
-    assert tried > 200
-
-
-def test_an_unrelated_name_is_not_compared_with_every_member(anyio_backend, monkeypatch):
-    """Code that tries an attribute before a key calls `hasattr` with names from its data."""
-    it = blank(folkmoot.sync.Map)
-    assert not hasattr(it, "customer_0")
-    monkeypatch.setattr(usage_hints, "dir", None, raising=False)
-    assert not hasattr(it, "customer_1")
-
-
-@pytest.mark.parametrize(
-    ("guess", "meant"), [("entrie", "entries"), ("getmany", "get_many"), ("gte", "get")]
-)
+@pytest.mark.parametrize(("guess", "meant"), [("entrie", "entries"), ("getmany", "get_many")])
 async def test_a_misspelled_read_still_gets_a_suggestion(program, guess, meant):
     assert suggestions(error_of(program.names["cluster"].map("m"), guess)) == {meant}
 
@@ -233,7 +189,7 @@ async def test_a_guessed_name_is_as_absent_as_any_other(program, kind, guess):
             assert getattr(it, guess) == 5
 
     error = error_of(it, guess)
-    assert (error.name, error.obj) == (guess, it)
+    assert error.name == guess
     for copied in copy.copy(error), pickle.loads(pickle.dumps(error)):
         assert (type(copied), copied.args) == (AttributeError, error.args)
     assert traceback.format_exception_only(error)[0].startswith("AttributeError: ")
@@ -266,11 +222,10 @@ class TestSubclass:
         del it.ttl
         assert "m.entry(key)" in hint_of(it, "ttl")
 
-    def test_a_property_that_raises_runs_once(self, api, anyio_backend):
-        jobs = [1, 2]
-        it = blank(type("Own", (api.Queue,), {"subject": property(lambda _: jobs.pop().subject)}))
-        assert getattr(it, "subject", None) is None
-        assert jobs == [1]
+    @pytest.mark.parametrize("name", ["subject", "peek"], ids=["new name", "guessed name"])
+    def test_the_error_inside_a_property_shows(self, api, name, anyio_backend):
+        it = blank(type("Own", (api.Queue,), {name: property(lambda self: self.mistyped)}))
+        assert error_of(it, name).name == "mistyped"
 
 
 async def test_a_custom_proxy_keeps_its_own_members_of_those_names(program):

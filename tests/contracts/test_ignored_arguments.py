@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import LimitsConfig
 from folkmoot.sync.runtime import log_thread
 from folkmoot.testing import check_machine
@@ -137,7 +137,7 @@ async def test_candidates_are_listed_whole_or_not_at_all():
 
 
 async def test_a_slow_reader_of_states_learns_what_it_has_missed(monkeypatch):
-    monkeypatch.setattr("folkmoot.core.client.observers.STATES_MAX", 1)
+    monkeypatch.setattr("folkmoot.client.observers.STATES_MAX", 1)
     cluster = folkmoot.open("memory://")
     async with cluster.states() as states:
         async with cluster:

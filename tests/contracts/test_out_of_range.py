@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import re
 
 import pytest
 
@@ -58,3 +59,11 @@ async def test_an_error_names_the_callers_argument(program):
         with pytest.raises(folkmoot.FolkmootError) as caught:
             await run(cluster)
     assert str(caught.value).startswith(CASES[program])
+
+
+async def test_the_longest_window_that_an_error_names_is_accepted():
+    async with folkmoot.open("memory://") as cluster:
+        with pytest.raises(folkmoot.UsageError) as caught:
+            cluster.rate_limiter("r", rate=1, window=1e12)
+        longest = int(re.search(r"to ([\d,]+) seconds", str(caught.value))[1].replace(",", ""))
+        assert await cluster.rate_limiter("r", rate=1, window=longest).acquire_nowait()

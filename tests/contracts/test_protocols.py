@@ -9,7 +9,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.client.observers import StateChanges
+from folkmoot.client.observers import StateChanges
 from folkmoot.core.diagnostics import usage_hints
 from folkmoot.kit import Guarded
 from folkmoot.primitives.coordination.group import Membership
@@ -21,29 +21,16 @@ from folkmoot.primitives.watching.watch import Watch
 RETURNED = [Consumer, Guarded, Locks, Membership, Messages, Registration, StateChanges, Watch]
 """Classes whose objects the async API returns, whether or not `folkmoot` exports them."""
 
-MAPS = "CounterMap Map SortedMap"
 READERS = "Consumer Messages StateChanges Watch"
-NO_BLOCK = "Barrier Election Group Latch Queue RateLimiter ReadWriteLock Registry Schedule"
-HINTS_OF_BOTH = {
-    "__enter__ __exit__": f"{NO_BLOCK} CounterMap IdGenerator SortedMap Value",
-    "__iter__": f"{MAPS} Group IdGenerator List Queue Set Topic Tree",
-    "__aiter__": f"{MAPS} List Queue Set Topic",
-    "__contains__": f"{MAPS} List MultiMap Set Tree",
-    "__len__": f"{MAPS} List MultiMap Set",
-    "__getitem__ __setitem__": f"{MAPS} List MultiMap Tree",
-    "__delitem__": f"{MAPS} List",
-    "__iadd__": "Counter CounterMap",
-    "__isub__": "Counter",
-}
+NO_BLOCK = "Barrier Election Group Latch Queue RateLimiter ReadWriteLock Registry Schedule Topic"
 HINTS = {
     folkmoot: {
-        "__enter__ __exit__": f"{READERS} Callback Campaign DoubleBarrier Firing Grant Guarded "
-        "HandOver Lease Lock Locks MapView Semaphore SetView Task Term Transaction "
+        "__enter__ __exit__": f"{NO_BLOCK} {READERS} Callback Campaign DoubleBarrier Firing Grant "
+        "Guarded HandOver Lease Lock Locks MapView Semaphore SetView Task Term Transaction "
         "ValueView Worker",
-        "__aenter__ __aexit__": f"{NO_BLOCK} Topic",
-        "__iter__": READERS,
+        "__aenter__ __aexit__": NO_BLOCK,
     },
-    folkmoot.sync: {"__aiter__": READERS},
+    folkmoot.sync: {"__enter__ __exit__": NO_BLOCK},
 }
 """The special methods that only raise a hint. Each makes its class claim a protocol falsely."""
 
@@ -63,16 +50,15 @@ def test_only_the_listed_special_methods_are_hints(api):
     for kind, name, method in methods_of(api):
         if method.__code__ is usage_hints._refuse("", "").__code__:
             found[name].add(kind)
-    for names, kinds in [*HINTS_OF_BOTH.items(), *HINTS[api].items()]:
+    for names, kinds in HINTS[api].items():
         for name in names.split():
             listed[name].update(kinds.split())
     assert found == listed
 
 
-@both_apis
-def test_a_wrapped_method_looks_async_exactly_if_it_is(api):
+def test_a_wrapped_method_looks_async_exactly_if_it_is():
     is_async = inspect.iscoroutinefunction
-    wrapped = [one for _, _, one in methods_of(api) if hasattr(one, "__wrapped__")]
+    wrapped = [one for _, _, one in methods_of(folkmoot) if hasattr(one, "__wrapped__")]
     assert wrapped
     assert [one for one in wrapped if is_async(one) != is_async(inspect.unwrap(one))] == []
 

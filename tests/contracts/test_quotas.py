@@ -2,13 +2,15 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from unittest import mock
 
 import pytest
 
 import folkmoot
+from folkmoot.client.session.renewal import Credential
 from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.replica.serving import session_delivery
 from folkmoot.core.replica.serving.handshake import ClientHandshake
-from folkmoot.core.session.renewal import Credential
 from folkmoot.primitives.maps.map_entries import send_all
 from folkmoot.testing import simulate
 
@@ -133,8 +135,9 @@ async def election(site, shop):
 async def batches(site, shop):
     async with shop.map("m").watch().batches() as changes:
         await site.burst()
-        await site.root.map("m").set("k", 1)
-        return len(await anext(changes)) == 1
+        with mock.patch.object(session_delivery, "COMPLETE", 0):  # so that the batch needs a read
+            await site.root.map("m").set("k", 1)
+            return len(await anext(changes)) == 1
 
 
 async def lagging_watch(site, shop):

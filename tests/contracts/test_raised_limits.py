@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import LimitsConfig
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
@@ -138,7 +138,7 @@ def test_the_remedy_works_for_a_blocking_client_without_settings(scheme, tmp_pat
 
 
 def test_a_blocking_clients_first_call_has_the_clusters_limits(monkeypatch):
-    monkeypatch.setattr("folkmoot.core.client.first_call.LIMITS_WAIT_S", 60)
+    monkeypatch.setattr("folkmoot.client.first_call.LIMITS_WAIT_S", 60)
     low = folkmoot.ClientConfig(limits=LimitsConfig(key_bytes_max=10, value_bytes_max=100))
     for program in "c.map('r').set(K, V)", "c.map('r').modify(K, lambda _: V)", *FACTORIES:
         with folkmoot.sync.open("memory://", config=low) as cluster:

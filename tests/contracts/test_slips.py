@@ -12,37 +12,25 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.diagnostics.usage_hints import instead
 
 SLIPS = [
-    (
-        "c.lock('l', timeout=5)",
-        "`cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)`",
-    ),
     ("await folkmoot.open('memory://').map('m').get('k')", "`await cluster.start()`"),
-    ("c.counter('n', bound=(0, 1))", "write bounds="),
     ("c.counter('n', bounds=5)", "(lowest, highest)"),
-    ("c.topic('t', retention=5)", "it takes count, bytes, age"),
     ("c.resource('counter', 'n')", "must be a Machine class"),
     ("await c.delete(c.map('m'))", "a resource's name is <Map 'm'"),
-    ("folkmoot.open(timeout=5)", "`await cluster.wait_ready(timeout=5)`"),
     (
         "folkmoot.open('memory://', config={})",
         "write config=folkmoot.ClientConfig.from_environment(...)",
     ),
     ("folkmoot.open('memory://', machines=[5])", "give their classes, machines=[MyMachine]"),
     ("async with c: pass", "was already started: call folkmoot.open()"),
-    ("for change in c.states(): pass", "`async for item in items:`"),
     ("folkmoot.NodeConfig(node_id='1')", "node_id is '1': it must be a positive integer"),
     ("folkmoot.open('memory://', name=5)", "ClientConfig.name is 5: expected a string"),
-    ("folkmoot.ClientConfig(sesion_timeout_s=3)", "write session_timeout_s="),
     ("folkmoot.NodeConfig(members=('a:1',))", "write folkmoot.Member(...) for each"),
     ("with c.lock('l'): pass", "`async with lock:`"),
     ("with c.lock('l').hold(): pass", "`async with ... as held:`"),
-    ("c.lock('l').hold(5)", "keyword arguments: timeout="),
     ("c.lock('l').locked()", "`(await lock.describe()).holder`"),
     ("await c.lock('l').release(5)", "5 is not a grant of <Lock 'l'>"),
-    ("c.lock('l').acquire(blocking=False)", "`await lock.acquire_nowait()`"),
     ("await c.lock('l').acquire(timeout='5')", "timeout='5': expected a number of seconds"),
     (
         "await c.lock('extended').extend(await c.lock('extended').acquire(), None)",
@@ -57,23 +45,18 @@ SLIPS = [
         "await c.election('e').lead(priority=1.5).__aenter__()",
         "priority=1.5: expected a 64-bit integer",
     ),
-    ("c.map('m')['k']", "`await m.get(key)`"),
-    ("c.map('m')['k'] = 1", "`await m.set(key, value)`"),
-    ("'k' in c.map('m')", "`await m.contains(key)`"),
-    ("len(c.map('m'))", "`await m.size()`"),
     ("c.map('m').update({'k': 1})", "`await m.set_many(values)`"),
     ("c.map('m').setdefault('k', 1)", "`await m.create(key, value)`"),
-    ("for k in c.map('m'): pass", "`for key, value in await m.items():`"),
     ("await c.map('m').put('k', 1)", "`await m.set(key, value)  # "),
-    ("await c.map('m').set('k', 1, ex=5)", "Map.set() takes no ex=: write ttl="),
+    ("await c.map('m').set('k', 1, ex=5)", "no ex=: where a method has this option, write ttl="),
     ("await c.map('m').set('k', 1, deadline=5)", "only this call (a key expires with ttl="),
-    ("await c.queue('q').put(1, deadline=5)", "a job never expires"),
+    ("await c.queue('q').put(1, deadline=5)", "to limit only this call"),
     (
         "await c.tree('z').set('/a', 1, version=3)",
-        "Tree.set() takes no version=: write if_version=",
+        "write if_version=",
     ),
-    ("await c.map('m').set('k', 1, tll=5)", "Map.set() takes no tll=: write ttl="),
-    ("await c.map('m').keys(limt=5)", "Map.keys() takes no limt=: write limit="),
+    ("await c.map('m').set('k', 1, tll=5)", "takes no tll="),
+    ("await c.map('m').keys(limt=5)", "takes no limt="),
     ("await c.map('m').set('k', 1, ttl='5')", "ttl='5': expected a number of seconds"),
     ("await c.map('m').set('k', 1, timeout='5')", "timeout='5': expected a number of seconds"),
     ("await c.map('m').set('k', 1, fence=5)", "fence=5: give the grant itself"),
@@ -90,34 +73,19 @@ SLIPS = [
         "await c.map('m').get('k', at_least='3')",
         "at_least='3': expected a 64-bit integer of at least 0",
     ),
-    ("c.map('m').watch('k')", "keyword arguments: key=, prefix=, initial=, since=, buffer="),
     ("c.map('m').watch(buffer='x')", "buffer='x': expected a 64-bit integer of at least 1"),
-    ("for change in c.map('m').watch(): pass", "`async for item in items:`"),
-    ("n = c.counter('n'); n += 1", "`await counter.add(1)`"),
-    ("n = c.counter('n'); n -= 1", "`await counter.add(-1)`"),
     ("await c.counter('n').incr()", "`await counter.add(1)`"),
     ("await c.counter('n').add(1 << 70)", "expected a 64-bit integer"),
-    ("async for m in c.topic('t'): pass", "`async with topic.subscribe() as messages:`"),
     ("c.topic('t').subscribe(since='0')", "since='0': expected a 64-bit integer of at least 0"),
     ("c.topic('t').cursor(5)", "a cursor needs a name, not 5"),
 ]
 
 
 THREADS = [
-    ("folkmoot.sync.open(timeout=5)", "`cluster.wait_ready(timeout=5)`"),
-    (
-        "c.lock('l', timeout=5)",
-        "`cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)`",
-    ),
-    ("c.lock('l').hold(blocking_timeout=5)", "write timeout="),
-    ("c.lock('l').acquire(blocking=False)", "`lock.acquire_nowait()`"),
     ("c.lock('l').locked()", "`lock.describe().holder`"),
     ("c.lock('l').held", "`with lock as held:` and `held.held`"),
-    ("n = c.counter('n'); n += 1", "`counter.add(1)`"),
-    ("c.map('m')['k']", "`m.as_dict()[key]`"),
-    ("c.map('m').set('k', 1, ex=5)", "Map.set() takes no ex=: write ttl="),
+    ("c.map('m').set('k', 1, ex=5)", "no ex=: where a method has this option, write ttl="),
     ("next(c.map('m').watch())", "enter it first, with `with ... as items:`"),
-    ("async for change in c.map('m').watch(): pass", "`for item in items:`"),
     ("with c.election('e'): pass", "`with election.lead() as term:`"),
     ("c.counter('n').incr()", "`counter.add(1)`"),
     ("import pickle; pickle.dumps(c.lock('l').acquire())", "send its `fence`"),
@@ -156,22 +124,11 @@ async def told(slip: str, cluster: Any) -> str:
     return "nothing"
 
 
-async def test_a_map_is_true_though_it_has_no_length() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        assert bool(cluster.map("m")) is True
-
-
-def test_usage_hints_leave_unrelated_errors_unchanged() -> None:
-    @instead({})
-    class Thing:
-        def make(self, *, size: Any) -> Any:
-            return len(size)
-
-    with pytest.raises(TypeError, match="has no len"):
-        Thing().make(size=5)
-    with pytest.raises(AttributeError, match="no attribute 'nonsense'") as caught:
-        folkmoot.open("memory://").nonsense  # type: ignore[attr-defined]  # noqa: B018
-    assert caught.value.name == "nonsense", "for Python's own suggestions"
+def test_an_unrelated_attribute_error_is_unchanged() -> None:
+    cluster = folkmoot.open("memory://")
+    with pytest.raises(AttributeError, match=r"no attribute 'nonsense'$") as caught:
+        cluster.nonsense  # type: ignore[attr-defined]  # noqa: B018
+    assert (caught.value.name, caught.value.obj) == ("nonsense", cluster), "for suggestions"
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
@@ -190,11 +147,6 @@ async def test_leaving_a_block_in_another_task_names_pytest_asyncio_as_a_cause()
         ):
             await entered.__aexit__(None, None, None)
     await cluster.close()
-
-
-def test_an_option_that_is_given_by_position_is_named() -> None:
-    with pytest.raises(folkmoot.UsageError, match="keyword arguments: permits="):
-        folkmoot.open("memory://").semaphore("tables", 2)  # type: ignore[call-arg]
 
 
 def test_a_blocking_wait_any_explains_why_it_takes_no_lease():

@@ -45,7 +45,7 @@ def test_the_package_has_two_exceptions_besides_clocks() -> None:
         for one in banned("--ignore-noqa", "folkmoot")
         if "wall clock" not in one["message"]
     }
-    assert found == {("credentials.py", "ssl.SSLContext"), ("import_yaml.py", "yaml")}
+    assert found == {("credentials.py", "ssl.SSLContext"), ("yaml.py", "yaml")}
 
 
 def test_the_audit_covers_what_users_install() -> None:

@@ -2,20 +2,23 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import signal
 import subprocess
 import sys
+import time
 from unittest.mock import AsyncMock
 
 import psutil
 import pytest
 
 from benchmarks.cluster import fleet
-from benchmarks.harness import publish, redis_server, report, systems, workloads
+from benchmarks.harness import baseline, publish, redis_server, report, systems, workloads
+from benchmarks.harness.processes import cpu_s
 from benchmarks.harness.report import Results
-from benchmarks.one_host import everyday
+from benchmarks.one_host import everyday, rounds
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark needs Linux")
 
@@ -46,8 +49,7 @@ def test_fleet_counts_the_sessions_that_are_lost(tmp_path, monkeypatch):
 
 
 def test_docs_show_the_published_run():
-    runs = map(Results.load, (publish.PUBLISHED, publish.PUBLISHED_EVERYDAY))
-    for path, text in publish.render(*runs):
+    for path, text in publish.render(publish.Published()):
         assert path.read_text() == text, "run `python -m benchmarks.harness.publish`"
 
 
@@ -64,51 +66,95 @@ def published_ratios(text):
 
 
 @pytest.mark.parametrize(
-    ("page", "count"),
-    [
-        ("README.md", 14),
-        ("docs/comparison.md", 52),
-        ("docs/web-backends.md", 10),
-        ("docs/capacity.md", 2),
-    ],
+    "page", ["README.md", "docs/comparison.md", "docs/capacity.md", "benchmarks/results/README.md"]
 )
-def test_each_published_ratio_is_the_quotient_of_its_rates(page, count):
-    found = list(published_ratios((publish.ROOT / page).read_text()))
-    assert len(found) == count
+def test_each_published_ratio_is_the_quotient_of_its_rates(page):
+    text = (publish.ROOT / page).read_text()
+    found = list(published_ratios(text))
+    assert 0 < len(found) == len(re.findall(r"\*\*[\d.]+\*\*|\([\d.]+\) \|", text))
     for ours, theirs, ratio in found:
         assert ratio == f"{ours / theirs:.2f}"
 
 
 def test_both_ratios_of_a_faster_peer_are_below_one():
-    rows = [row("folkmoot", "web-lock", rate=100, p99_ms=20)]
-    rows += [row("redis", "web-lock", rate=200, p99_ms=5)]
-    table = report.latency_lines(Results({}, rows), "web-lock")
-    assert table.endswith("| Redis | 200 | **0.50** (0.50 to 0.50) | 5 | 0.25 |")
+    rows = [row("folkmoot", "web-lock", rate=100, p99_ms=20, cpu_us=40)]
+    rows += [row("redis", "web-lock", rate=200, p99_ms=5, cpu_us=10)]
+    _, theirs = report.one_host_lines(Results({}, rows), "web-lock")
+    assert theirs == "|  | Redis | 200 | **0.50** (0.50 to 0.50) | 5 | - / - | 0.25 |"
 
 
 def test_all_peers_of_a_workload_share_its_rounds():
     results = Results({"seconds": 1, "repeats": 2}, [])
     names = ["folkmoot", redis_server.UNSYNCED, "filelock"]
-    everyday.alternate(results, "mutex", dict.fromkeys(names, float))
+    rounds.alternate(results, "mutex", dict.fromkeys(names, lambda seconds: {"rate": 1}))
     assert [one["system"] for one in results.rows] == names + names[::-1]
 
 
-def test_rows_that_were_not_measured_again_keep_their_version():
-    def run(version, *names):
-        return Results({"versions": {"folkmoot": version}}, [row("folkmoot", n) for n in names])
-
-    merged = publish.merge(run("1", *publish.ROWS), run("2", *publish.ROWS[2:]))
-    merged = publish.merge(merged, run("2", publish.ROWS[1]))
-    assert merged.settings == {"versions": {"folkmoot": "2"}, "earlier": {publish.ROWS[0]: "1"}}
-    assert len(merged.rows) == len(publish.ROWS)
+def test_cpu_time_is_that_of_the_given_process():
+    assert time.process_time() <= cpu_s(os.getpid()) <= time.process_time()
 
 
-def test_incomplete_run_is_not_published():
-    results = Results.load(publish.PUBLISHED)
-    results.rows = [one for one in results.rows if one["workload"] != "L1"]
-    results.rows.append(row("etcd", "memory", error="timeout"))
-    with pytest.raises(SystemExit, match="--only L1 memory`"):
-        publish.write(results)
+def test_cpu_time_of_an_operation_adds_clients_and_servers(monkeypatch):
+    used_s = {1: 5.0, 2: 6.0, 3: 7.0, 4: 8.0}
+    monkeypatch.setattr(rounds, "cpu_s", used_s.get)
+
+    def turn(seconds):
+        used_s.update({pid: before + pid for pid, before in used_s.items()})
+        return {"count": 1000}
+
+    figures = rounds.with_cpu(turn, [1, 2], [4])(1)
+    assert figures == {"count": 1000, "client_us": 3000, "server_us": 4000, "cpu_us": 7000}
+
+
+def test_baseline_runs_these_benchmarks_with_its_own_package(tmp_path, monkeypatch):
+    for package in "folkmoot", "benchmarks":
+        (tmp_path / package).mkdir()
+        (tmp_path / package / "__init__.py").write_text("__version__ = 'other'")
+    monkeypatch.chdir(publish.ROOT)
+    program = "import benchmarks.harness.workloads, folkmoot; print(folkmoot.__version__)"
+    with baseline.using(tmp_path) as versions:
+        shown = subprocess.check_output([*baseline.python(baseline.NAME), "-c", program], text=True)
+        assert rounds.systems_of("set", []) == ["folkmoot", baseline.NAME]
+    assert (versions, shown) == ({baseline.NAME: "other"}, "other\n")
+    assert rounds.systems_of("set", []) == ["folkmoot"]
+
+
+def new_run(*rows, **settings):
+    old, _ = publish.Published().find(["C64w+tls"])["C64w+tls"]
+    new = {"versions": {"folkmoot": "99", "etcd": "3.5"}, "build": "new build", "repeats": 1}
+    return Results(old.settings | new | settings, list(rows))
+
+
+def test_rows_that_were_not_measured_again_keep_their_version_and_build():
+    published = publish.Published()
+    old, _ = published.find(["C64l+tls"])["C64l+tls"]
+    rows = [row(one, "C64w", rate=7, p99_ms=1, leader_us=1) for one in ("folkmoot", "etcd")]
+    assert published.add("new.json", new_run(*rows)) == []
+    assert sum("C64w+tls" in publish.rows_of(run) for run in published.runs.values()) == 1
+    readme = dict(publish.render(published))[publish.ROOT / "README.md"]
+    mark = re.search(r"64 connections: write(.) \| 7 \|", readme)[1]
+    assert re.search(rf"\n{mark} Measured with Folkmoot 99 on CPython \S+ \(new build\)", readme)
+    version = old.settings["versions"]["folkmoot"]
+    assert f"Folkmoot {version} on {report.interpreter(old.settings)}" in readme
+
+
+def test_run_without_tls_replaces_no_row_with_tls():
+    published = publish.Published()
+    run = new_run(row("folkmoot", "C64w", rate=7), row("etcd", "C64w", rate=7), tls=False)
+    published.add("new.json", run)
+    found = published.find(["C64w", "C64w+tls"])
+    assert [one.settings["tls"] for one, _ in found.values()] == [False, True]
+
+
+def test_incomplete_rows_are_not_published():
+    published = publish.Published()
+    rows = [row("folkmoot", "L1", rate=1), row("folkmoot", "memory")]
+    rows.append(row("etcd", "memory", error="timeout"))
+    assert published.add("new.json", new_run(*rows)) == [
+        f"{name}+tls is not published: etcd did not complete every round"
+        for name in ("L1", "memory")
+    ]
+    assert published.runs == publish.Published().runs
 
 
 def test_missing_programs_have_install_hints(monkeypatch, tmp_path):
@@ -158,7 +204,7 @@ def test_no_process_outlives_the_benchmark(name, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("peer", everyday.PEERS)
 def test_everyday_measures_each_row_of_a_peer(peer):
-    if reason := everyday.missing(peer):
+    if reason := rounds.missing(peer):
         pytest.skip(reason)
     program = (
         "from benchmarks.harness import report; report.keep = id; "
@@ -167,13 +213,12 @@ def test_everyday_measures_each_row_of_a_peer(peer):
     )
     command = [sys.executable, "-c", program, f"--peers={peer}", "--seconds=0.05", "--repeats=1"]
     table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
-    titles = [line.split(" | ")[0][2:] for line in table.splitlines() if "**" in line]
-    expected = [
-        "" if position else title
-        for title, peers in report.EVERYDAY.values()
-        for position in range(sum(one.startswith(peer) for one in peers))
-    ]
-    assert titles == expected
+    found = re.findall(r"(?m)^\| (.*?) \| (.+?) \| \d", table)
+    expected, names = [], list(report.NAMES.values())
+    for title, peers in report.EVERYDAY.values():
+        if its_own := [("", report.NAMES[one]) for one in peers if one.startswith(peer)]:
+            expected += [(title, "Folkmoot"), *sorted(its_own, key=lambda one: names.index(one[1]))]
+    assert found == expected
 
 
 @pytest.mark.rotating
@@ -182,14 +227,15 @@ def test_everyday_measures_each_row_of_a_peer(peer):
     ("module", "rows"), [("web_requests", list(report.WEB_REQUESTS)), ("events", ["watchers-1"])]
 )
 def test_latency_benchmarks_measure_each_row(module, rows):
-    if module == "web_requests" and (everyday.missing("redis") or not shutil.which("ab")):
+    if module == "web_requests" and (rounds.missing("redis") or not shutil.which("ab")):
         pytest.skip("needs Redis and ApacheBench")
     program = (
         "from benchmarks.harness import report; report.keep = id; "
         f"from benchmarks.one_host import web_requests, {module}; "
         f"web_requests.REQUESTS_MIN = 8; {module}.main()"
     )
-    command = [sys.executable, "-c", program, "--seconds=0.01", "--repeats=1", "--only", *rows]
+    options = ["--seconds=0.01", "--repeats=1", "--baseline=.", "--only", *rows]
+    command = [sys.executable, "-c", program, *options]
     table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
-    titles = re.findall(r"\| (.+) \| Folkmoot \| \d.*\n.*(?:\*\*|views \| \d)", table)
+    titles = re.findall(r"\| (.+) \| Folkmoot \| \d.*\n.*Baseline.*\*\*.*\| [\d.]+ \|\n", table)
     assert titles == [report.ONE_HOST[name][0] for name in rows]

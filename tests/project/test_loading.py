@@ -23,9 +23,9 @@ with folkmoot.sync.open(sys.argv[1]) as cluster, cluster.lock("lock"):
 """
 NOT_IN_A_CLIENT = (
     *("cattrs", "click", "cryptography", "h11", "prometheus_client", "rich", "trio"),
-    *(f"folkmoot.{name}" for name in ("admin", "cli", "history", "node", "settings", "views")),
-    *(f"folkmoot.core.{name}" for name in ("budget", "raft", "replica", "server", "snapshot")),
-    *("folkmoot.core.state.multiplexer", "folkmoot.core.storage.log_store"),
+    *(f"folkmoot.{name}" for name in ("admin", "cli", "history", "server", "settings")),
+    *(f"folkmoot.core.{name}" for name in ("budget", "raft", "replica", "snapshot")),
+    "folkmoot.core.state.multiplexer",
     *(f"folkmoot.core.state.{name}" for name in ("applying", "access.quotas", "sessions.table")),
     "folkmoot.core.state.resources",
     "folkmoot.transport.tcp",

@@ -10,11 +10,11 @@ from tools.platforms.lint import findings
         ("from sys import platform", 1),
         ("def late():\n import fcntl", 1),
         ("from resource import getrlimit", 1),
-        ("from folkmoot.system import _windows", 1),
+        ("from folkmoot.runtime.system import _windows", 1),
         ("hasattr(os, 'fork')", 1),
         ("open(f'/proc/{pid}')", 1),
         ("os.fsync(file)", 1),
-        ("from folkmoot.core.client import resource; resource.name", 0),
+        ("from folkmoot.client import resource; resource.name", 0),
         ("hasattr(stream, 'flush'), '/process'", 0),
     ],
 )

@@ -49,14 +49,15 @@ PROXIES = {
     "value": {},
 }
 """The options for each method of `Cluster` that returns a proxy."""
+QUOTAS = {"hourly": {"window": 3600}, "daily": {"window": "day", "timezone": "Europe/Berlin"}}
+CONFIG = folkmoot.ClientConfig(name="queued job", session_timeout_s=30)
 
 
 def samples():
     """Return a pickle of everything that this release can pickle, by API and kind."""
-    config = folkmoot.ClientConfig(name="queued job", session_timeout_s=30)
     objects = {}
     for api, module in ("async", folkmoot), ("sync", folkmoot.sync):
-        cluster = module.open(f"folkmoot://{ADDRESS}", config=config, tls="certificates")
+        cluster = module.open(f"folkmoot://{ADDRESS}", config=CONFIG, tls="certificates")
         objects[f"{api} cluster"] = cluster
         if hasattr(folkmoot.sync, "Mutex"):
             from folkmoot.primitives.data.counter_machine import CounterMachine
@@ -79,8 +80,21 @@ def samples_with_new_settings():
     return {"setting token_file": pickle.dumps(folkmoot.ClientConfig(tls=tls), PROTOCOL)}
 
 
+def samples_of_quotas():
+    """Return pickles of quotas and of an `Allowance`, which a job may keep for a refund."""
+    if not hasattr(folkmoot, "Allowance"):
+        return {}
+    with folkmoot.sync.open("memory://") as cluster:
+        objects = {"result allowance": cluster.rate_limiter("limiter", rate=5).acquire(2)}
+    for api, module in ("async", folkmoot), ("sync", folkmoot.sync):
+        cluster = module.open(f"folkmoot://{ADDRESS}", config=CONFIG)
+        for kind, window in QUOTAS.items():
+            objects[f"{api} {kind}"] = cluster.rate_limiter(kind, rate=5, **window)
+    return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
+
+
 def write(path, chosen=None):
-    chosen = chosen or samples() | samples_with_new_settings()
+    chosen = chosen or samples() | samples_with_new_settings() | samples_of_quotas()
     encoded = {name: base64.b16encode(data).decode() for name, data in chosen.items()}
     Path(path).write_bytes(lzma.compress(json.dumps(encoded).encode()))
 
@@ -109,6 +123,8 @@ def request(kind, thing):
         return thing.setdefault("key", 1)
     if kind == "map":
         return thing.set("key", 1)
+    if kind in QUOTAS:
+        return thing.acquire_nowait()
     return thing.describe()
 
 
@@ -126,6 +142,10 @@ def use(path, url):
             api, kind = name.split()
             if name == "setting token_file":
                 assert pickle.loads(data).tls.token_file == TOKEN_FILE
+            elif name == "result allowance":
+                allowance = pickle.loads(data)
+                assert (allowance.count, allowance.remaining) == (2, 3)
+                keeps_the_server.rate_limiter("limiter", rate=5).refund(allowance, 1)
             elif api == "sync":
                 assert request(kind, load(data, url)), name
             else:

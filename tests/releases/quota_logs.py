@@ -11,11 +11,11 @@ from random import Random
 
 from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack
 from tests.releases import old_logs
 from tests.releases.released import levels_at
 from tests.support.core.scratch import Log, named, session_of

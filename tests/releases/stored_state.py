@@ -16,12 +16,12 @@ from collections import defaultdict
 
 from folkmoot.core.config import LimitsConfig, with_replicated_limits
 from folkmoot.core.protocol.batch import decode_batch
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.levels import higher
 from folkmoot.core.protocol.snapshot_data import RecordKind
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack, unpack
 from tests.releases import old_logs
 from tests.releases.archives import RECORDED
 from tests.support.core.snapshot_twin import finish

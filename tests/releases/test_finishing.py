@@ -14,7 +14,7 @@ from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.state.machine import needs_level
-from folkmoot.core.storage.backups.rescue_folder import RescueFolder
+from folkmoot.server.storage.backups.rescue_folder import RescueFolder
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
 from tests.releases.old_store import announce_level, level

@@ -11,14 +11,14 @@ import pytest
 
 import folkmoot
 from folkmoot.admin import AdminApp
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 
 OWN = {b"x-folkmoot-action": b"1"}
 
 
 @pytest.fixture
 async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[folkmoot.Node]:
-    monkeypatch.setattr("folkmoot.admin.app.PAGE_TIMEOUT_S", 1000)
+    monkeypatch.setattr("folkmoot.server.admin.app.PAGE_TIMEOUT_S", 1000)
     admin = folkmoot.AdminConfig(anonymous_actions=True)
     async with folkmoot.Node(folkmoot.NodeConfig(admin=admin)) as found:
         yield found

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from folkmoot.core.session import timeouts
+from folkmoot.client.session import timeouts
 from folkmoot.primitives.maps import view_follower
 
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 import folkmoot
-from folkmoot.core.client.session_proofs import SessionProofs
+from folkmoot.client.session_proofs import SessionProofs
 from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.serving import sessions
 

@@ -13,15 +13,15 @@ import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.cli.local.processes import plan
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import ClientConfig, JoinConfig, NodeConfig, RaftConfig
 from folkmoot.core.errors import FolkmootError, NotAMember
 from folkmoot.core.replica.membership import changes
-from folkmoot.core.storage.disk.files import Files
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.node import Node
+from folkmoot.server.node import Node
+from folkmoot.server.storage.disk.files import Files
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.polling import until
+from tests.support.storage.faulty_files import FaultyFiles
 
 QUICK = RaftConfig(heartbeat_s=0.02, election_timeout_s=0.1)
 
@@ -61,7 +61,7 @@ class MemoryNodes:
 
     async def start(self, number: int, join: str = "", disk: int = 0, **joining: object) -> Node:
         """Start the server on host `number`, with its own disk or the disk of host `disk`."""
-        self.disks[number] = self.disks.get(disk or number, MemoryFiles())
+        self.disks[number] = self.disks.get(disk or number, FaultyFiles())
         wanted = JoinConfig(addresses=join, **joining)  # type: ignore[arg-type]
         node: Node = await self.tasks.start(self._run, number, config_of(number, wanted))
         return node

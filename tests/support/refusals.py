@@ -19,18 +19,18 @@ def refusing(is_refused: Callable[[bytes], bool]) -> Iterator[None]:
 
     Enter this before the servers start.
     """
-    take = CommandGate.take
+    admit = CommandGate.admit
 
-    def overloaded(gate: CommandGate, connection: Any, body: bytes, now: float) -> None:
+    def overloaded(gate: CommandGate, connection: Any, body: bytes, now: float) -> Any:
         session, first, *_ = commands_header(body)
         is_own = session != 0 and session == connection.session_id
         if is_own and first == gate._outstanding.expected(session) and is_refused(body):
             gate._refuse(connection, first, Overloaded.code, "busy")
-        else:
-            take(gate, connection, body, now)
+            return None
+        return admit(gate, connection, body, now)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(CommandGate, "take", overloaded)
+        patch.setattr(CommandGate, "admit", overloaded)
         yield
 
 

@@ -13,7 +13,7 @@ import anyio
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluster, plan
 from folkmoot.core.errors import FolkmootError
-from folkmoot.views.members import ClusterView
+from folkmoot.server.reports.members import ClusterView
 from tests import ROOT
 from tests.support.cli.secure import PROGRAM
 

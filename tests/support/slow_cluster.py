@@ -9,8 +9,8 @@ import attrs
 
 import folkmoot
 from folkmoot.core.config import NodeConfig, RaftConfig
-from folkmoot.core.server import disk_driver
-from folkmoot.core.storage.writer_thread import InstantWriter
+from folkmoot.server import disk_driver
+from folkmoot.server.storage.writer_thread import InstantWriter
 from folkmoot.testing import simulate, simulation
 
 

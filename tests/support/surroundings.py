@@ -9,9 +9,9 @@ import sysconfig
 
 import pytest
 
+from folkmoot.runtime.system import descriptors
+from folkmoot.runtime.system.interrupts import available_signals
 from folkmoot.sync.runtime.log_thread import LogForwarder
-from folkmoot.system import descriptors
-from folkmoot.system.interrupts import available_signals
 
 # No test may reach the developer's own cluster, broker, bucket, collector or proxy.
 LIBRARY_VARIABLES = (

@@ -55,8 +55,8 @@ def _refusing_real_waits() -> Iterator[None]:
 def _replace_clocks_of_nodes(patch: pytest.MonkeyPatch, now: Callable[[], float]) -> None:
     began = time.time()  # noqa: TID251 - expiry dates and schedules need a wall clock
     patch.setitem(folkmoot.Node.__init__.__kwdefaults__, "clock", now)
-    patch.setattr("folkmoot.node.boot_clock", now)
-    patch.setattr("folkmoot.node.time", SimpleNamespace(time=lambda: began + now()))
+    patch.setattr("folkmoot.server.node.boot_clock", now)
+    patch.setattr("folkmoot.server.node.time", SimpleNamespace(time=lambda: began + now()))
 
 
 def _is_virtual(item: pytest.Function) -> bool:

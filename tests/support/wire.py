@@ -13,9 +13,9 @@ import attrs
 from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import LimitsConfig, Member
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.state.machine import Machine
-from folkmoot.node import Node
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.node import Node
 from tests.support.nodes import Nodes
 from tests.support.polling import until
 

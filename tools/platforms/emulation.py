@@ -22,7 +22,7 @@ LINUX_ONLY = {
 def portable():
     """Use the endpoint and the process proof of Windows. All else remains Linux."""
     sys.emulated = "portable"
-    choosers = "folkmoot.system.endpoint", "folkmoot.system.process_proof"
+    choosers = "folkmoot.runtime.system.endpoint", "folkmoot.runtime.system.process_proof"
     _report_platform(lambda module: "win32" if module in choosers else "linux")
 
 

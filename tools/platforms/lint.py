@@ -1,4 +1,4 @@
-"""`python -m tools.platforms.lint`: only `folkmoot/system` may depend on the operating system.
+"""`python -m tools.platforms.lint`: only `runtime/system` may depend on the operating system.
 
 This finds branches and imports. `mypy --platform` finds calls that a system lacks.
 """
@@ -12,7 +12,7 @@ PACKAGE = Path(__file__).parents[2] / "folkmoot"
 EXCEPTIONS = ("cli/jobs/", "sync/direct/")
 """Supervising a command needs POSIX, and the direct path needs epoll."""
 BANNED = re.compile(
-    r"(sys\.platform|os\.(name|uname|fsync|fdatasync)|folkmoot\.system\._windows)$"
+    r"(sys\.platform|os\.(name|uname|fsync|fdatasync)|folkmoot\.runtime\.system\._windows)$"
     r"|(_winapi|fcntl|msvcrt|nt|posix|psutil|resource|termios|winreg):"
     r"|probe (os|select|signal|socket|time)$"
     r"|text /(proc|sys|dev/fd)(/|$)"
@@ -42,13 +42,14 @@ def main() -> bool:
     faults = excepted = 0
     for path in sorted(PACKAGE.rglob("*.py")):
         name = path.relative_to(PACKAGE).as_posix()
-        found = [] if name.startswith("system/") else findings(path.read_text("utf-8"))
+        found = [] if name.startswith("runtime/system/") else findings(path.read_text("utf-8"))
         if name.startswith(EXCEPTIONS):
             excepted += len(found)
             continue
         faults += len(found)
         for node in found:
-            print(f"folkmoot/{name}:{node.lineno}: use folkmoot.system, not {ast.unparse(node)}")
+            place = f"folkmoot/{name}:{node.lineno}"
+            print(f"{place}: use folkmoot.runtime.system, not {ast.unparse(node)}")
     print(f"{faults} platform dependencies; {excepted} allowed in {' and '.join(EXCEPTIONS)}")
     return faults > 0
 

@@ -89,7 +89,7 @@ class DataDirectory(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the directory's path."""
-        from folkmoot.api.url import shared_path
+        from folkmoot.client.url import shared_path
 
         return super().convert(shared_path(str(value)) or value, param, ctx)
 
@@ -126,45 +126,28 @@ class Key(Name):
         return "`folkmoot items MAP` prints all of them."
 
 
-_ALIKE = (
-    "set put store write insert update create",
-    "del delete remove rm unset erase drop",
-    "get read show cat fetch print",
-    "items dump entries getall hgetall",
-    "ls list dir resources maps locks",
-    "inspect describe info show",
-    "status health members nodes ping",
-    "watch follow tail",
-    "pub publish send emit",
-    "sub subscribe receive listen consume",
-    "counter incr increment decr decrement inc add",
-    "lock mutex acquire",
-    "cron schedule",
-    "elect election lead campaign",
-    "transfer move handover",
-    "up start run launch",
-    "server serve node daemon",
-    "save create export backup",
-    "restore load import",
-    "validate check verify test",
-)
-"""Groups of synonyms, used to suggest a command when the user types an unknown one."""
-_NESTED = {"backup": "snapshot save", "save": "snapshot save", "restore": "snapshot restore"}
-"""Subcommands to suggest for an unknown word. They take precedence over `_ALIKE`, which would
-suggest `export` or `import`, although neither makes or restores a backup.
-"""
-_NESTED |= {"clear": "cancel", "purge": "cancel"}  # its help explains how to empty a queue
+_GUESSES = {
+    "put": "set",
+    "delete": "del",
+    "rm": "delete",
+    "move": "transfer",
+    "backup": "snapshot save",
+    "save": "snapshot save",
+    "restore": "snapshot restore",
+    "clear": "cancel",  # its help explains how to empty a queue
+    "purge": "cancel",
+}
+"""Words that users try as commands, and the commands that they mean."""
 
 
 def command_meant(word: str, commands: Collection[str]) -> str:
     """Return the command that the user probably meant by an unknown `word`, or ""."""
     from folkmoot.core.diagnostics.usage_hints import corrected
 
-    if (nested := _NESTED.get(word.lower())) and nested.split()[0] in commands:
-        return nested
-    for words in map(str.split, _ALIKE):
-        if word.lower() in words and (known := [one for one in words if one in commands]):
-            return known[0]
+    meant = _GUESSES.get(word.lower(), "").split()
+    for at, command in enumerate(meant):
+        if command in commands:
+            return " ".join(meant[at:])
     return corrected(word, commands)
 
 

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from typing import Any, TextIO, TypeGuard
 
-from folkmoot.system import interrupts
+from folkmoot.runtime.system import interrupts
 
 WAITING_BYTES_MAX = 1 << 20
 """The limit on queued output for each stream. Further writes are dropped, and a later message

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from folkmoot.views.members import share_of, words
+from folkmoot.server.reports.members import share_of, words
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from folkmoot.views.members import MemberView
+    from folkmoot.server.reports.members import MemberView
 
 BAR_WIDTH = 40
 

@@ -98,7 +98,7 @@ def value_of(word: str) -> bytes:
     if word != "-" or is_verbatim:
         return bytes_of(word)
     from folkmoot.core.errors import TooLarge
-    from folkmoot.system.disk import read_at_most
+    from folkmoot.runtime.system.disk import read_at_most
 
     if (data := read_at_most(sys.stdin.buffer, VALUE_MIB_MAX << 20)) is None:
         raise TooLarge(

@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from folkmoot.api.stored_values import StoredCodec, StoredInfo, describe_stored
 from folkmoot.cli.common.values import TypedValues
 from folkmoot.core.errors import PermissionDenied, UsageError
+from folkmoot.primitives.values.stored_values import StoredCodec, StoredInfo, describe_stored
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from folkmoot.core import errors
-from folkmoot.transport.tls_hint import TLS_HINT
+from folkmoot.core.diagnostics.obstacles import Obstacle, obstacle_of
 
 
 class ExitCode(enum.IntEnum):
@@ -116,27 +116,24 @@ _CHECK_URL = (
     "check that the cluster is running and that --url or FOLKMOOT_URL is correct; `folkmoot up` "
     "starts a local cluster"
 )
-OTHER_RELEASE = "speaks protocol version"
-"""The text that identifies a connection error as a protocol version mismatch."""
-_RELEASES = (
-    "the servers run another release: use the CLI of that release, and see docs/upgrading.md"
-)
-PEER_EXPIRED = "TLS: certificate has expired"
-"""The text of a connection error if the server's certificate has expired, but its CA is trusted."""
-_TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs/security.md"
-# Matched by text: a timeout quotes the cause for each address, and a cause can come from a server
-# of an older release.
-_HINT_BY_CAUSE = {
-    OTHER_RELEASE: _RELEASES,
-    "sessions_max": (
+_SHARED_SERVER = "its server runs while a process has it open, and logs to .shared/server.log"
+_HINT_BY_OBSTACLE = {
+    Obstacle.OTHER_RELEASE: (
+        "the servers run another release: use the CLI of that release, and see docs/upgrading.md"
+    ),
+    Obstacle.SESSION_LIMIT: (
         "`folkmoot status --sessions` lists the sessions, and `folkmoot session end ID` ends one"
     ),
-    TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
-    "; clients connect to ": "use the server's client address in --url or FOLKMOOT_URL",
-    "shared:///": "its server runs while a process has it open, and logs to .shared/server.log",
-    PEER_EXPIRED: "renew the server's certificate, or correct the clock; see docs/security.md",
-    "TLS: ": _TLS_MISMATCH,
-    "during the TLS handshake": _TLS_MISMATCH,
+    Obstacle.PLAINTEXT: (
+        "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md"
+    ),
+    Obstacle.PEER_PORT: "use the server's client address in --url or FOLKMOOT_URL",
+    Obstacle.SERVER_EXPIRED: (
+        "renew the server's certificate, or correct the clock; see docs/security.md"
+    ),
+    Obstacle.TLS_FAILED: (
+        "client and server must both use TLS, with the same CA; see docs/security.md"
+    ),
 }
 
 # The first match wins, so each class must precede its base classes.
@@ -232,18 +229,21 @@ def after_change(failure: Failure, applied: errors.Applied) -> Failure:
     )
 
 
-def _hint_for_cause(message: str, exit_code: ExitCode) -> str:
+def _hint_for_cause(error: errors.FolkmootError, exit_code: ExitCode, *, is_shared: bool) -> str:
     """Return advice for a known cause of a failed connection, or an empty string."""
     if exit_code not in (ExitCode.UNAVAILABLE, ExitCode.PROTOCOL):
         return ""
-    return next((hint for cause, hint in _HINT_BY_CAUSE.items() if cause in message), "")
+    if obstacle := obstacle_of(error):
+        return _HINT_BY_OBSTACLE[obstacle]
+    has_answered = isinstance(error, errors.Overloaded | errors.SessionEnded | errors.OtherCluster)
+    return _SHARED_SERVER if is_shared and not has_answered else ""
 
 
-def failure_of(error: BaseException) -> Failure | None:
+def failure_of(error: BaseException, *, is_shared: bool = False) -> Failure | None:
     """Describe an expected error, or return None for an exception that indicates a bug in the CLI.
 
     In an exception group, the first `FolkmootError` is reported, because the other exceptions are
-    usually its consequences.
+    usually its consequences. `is_shared` says that the command's URL is a `shared://` one.
     """
     found = list(leaves(error))
     for leaf in found:
@@ -254,7 +254,7 @@ def failure_of(error: BaseException) -> Failure | None:
                     if leaf.applied == "maybe" and exit_code in _NOTHING_APPLIED:
                         code = ExitCode.OUTCOME_UNKNOWN
                         return Failure(code, leaf.code, message, _CHECK_STATE, leaf.applied)
-                    own = _hint_for_cause(message, exit_code) or leaf.hint
+                    own = _hint_for_cause(leaf, exit_code, is_shared=is_shared) or leaf.hint
                     return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:
         # Match the class by name, because its module is slow to import.

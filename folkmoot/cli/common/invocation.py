@@ -10,7 +10,7 @@ import os
 import shutil
 import sys
 
-from folkmoot.system import shell
+from folkmoot.runtime.system import shell
 
 NAMES = ("folkmoot", "moot")
 

@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING
 import click
 
 from folkmoot.cli.common.options import Options
-from folkmoot.offline.machines import load_machine
+from folkmoot.server.offline.machines import load_machine
 
 if TYPE_CHECKING:
     from folkmoot.core.state.machine import Machine

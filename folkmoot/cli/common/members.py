@@ -12,15 +12,16 @@ from typing import Any, TypeVar
 
 import anyio
 
-from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.common.server_questions import (
     ANYONE,
     Conversation,
-    Dropped,
     Expected,
     conversation,
+    no_answer,
 )
+from folkmoot.client.url import addresses_of, shared_path
+from folkmoot.core.diagnostics.obstacles import Obstacle, obstacle_of, with_obstacle
 from folkmoot.core.errors import (
     ConfigError,
     ConnectionLost,
@@ -28,9 +29,11 @@ from folkmoot.core.errors import (
     OtherCluster,
     Overloaded,
     PermissionDenied,
+    RemoteProtocolError,
     StorageError,
 )
-from folkmoot.views.members import ClusterView, MemberView, merge, newness
+from folkmoot.server.conversation import Dropped
+from folkmoot.server.reports.members import ClusterView, MemberView, merge, newness
 
 STATUS_TIMEOUT_S = 2.0
 """Without --timeout, how long a member has to respond before it counts as down."""
@@ -42,6 +45,27 @@ _EVICTION_RETRIES = 8
 flooding can evict a connection before HELLO shows that it is an operator's.
 """
 _T = TypeVar("_T")
+
+
+class Unanswered(ConnectionLost):
+    """No server has reported its status."""
+
+    causes: Sequence[FolkmootError] = ()
+    """The error of each address."""
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether a server is listening, and has rejected the caller."""
+        return any(
+            isinstance(one, Dropped | RemoteProtocolError)
+            or obstacle_of(one) is Obstacle.TLS_FAILED
+            for one in self.causes
+        )
+
+    @property
+    def has_expired_server(self) -> bool:
+        """Whether the caller has rejected a server, because the server's certificate expired."""
+        return Obstacle.SERVER_EXPIRED in map(obstacle_of, self.causes)
 
 
 async def ask(
@@ -65,7 +89,7 @@ async def ask(
                         return await once()
                 return await once()
         except TimeoutError:
-            raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+            raise no_answer(address, timeout_s) from None
 
     return await (attempt() if operation in _UNREPEATABLE else across_servers(address, attempt))
 
@@ -126,7 +150,7 @@ def _best_informed(view: ClusterView) -> MemberView:
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
     """Request every member's status, using the member list of the most up-to-date server.
 
-    Raises ConnectionLost naming every address when none answers.
+    Raises Unanswered naming every address when none answers.
     """
     answers = await _ask_all(addresses, timeout_s)
     known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
@@ -134,7 +158,9 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
         for answer in answers.values():
             if isinstance(answer, ConfigError | PermissionDenied | StorageError):  # permanent
                 raise answer
-        raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
+        error = Unanswered("no server answers: " + "; ".join(map(str, answers.values())))
+        error.causes = [one for one in answers.values() if isinstance(one, FolkmootError)]
+        raise with_obstacle(error, max(map(obstacle_of, error.causes), default=Obstacle.NONE))
     _check_one_cluster(answers)
     newest = max(known, key=_authority)
     while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:

@@ -8,6 +8,7 @@ and in tables.
 from __future__ import annotations
 
 import base64
+import functools
 import json
 import math
 import os
@@ -54,10 +55,15 @@ def jsonable(value: object) -> object:
 
 def to_json(value: object, *, indent: int | None = None) -> str:
     """Serialize a value as JSON, escaping characters that a terminal could interpret."""
-    text = json.dumps(jsonable(value), ensure_ascii=False, indent=indent)
+    text = _encoder(indent).encode(jsonable(value))
     if text.isprintable():
         return text
     return _BEYOND_ASCII.sub(lambda found: _escaped(found[0]), text)
+
+
+@functools.cache
+def _encoder(indent: int | None) -> json.JSONEncoder:
+    return json.JSONEncoder(ensure_ascii=False, indent=indent)
 
 
 def _escaped(character: str) -> str:

@@ -8,26 +8,26 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from folkmoot.api.cluster import Cluster
-from folkmoot.api.explanation import clock
 from folkmoot.cli.common.progress_bar import progress
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
+from folkmoot.client.explanation import clock
+from folkmoot.client.session.pipeline import Command
+from folkmoot.client.session.queries import Query
 from folkmoot.core.errors import CommandError, FolkmootError, UsageError
 from folkmoot.core.protocol.batch import Batch, Kind, decode_initialize
-from folkmoot.core.server.replay import EntryFault
-from folkmoot.core.session.pipeline import Command
-from folkmoot.core.session.queries import Query
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import ConnectionState, Duration
-from folkmoot.offline.member import StoppedMember, earlier_members
-from folkmoot.offline.restore import open_backup, verified
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.server.offline.member import StoppedMember, earlier_members
+from folkmoot.server.offline.restore import open_backup, verified
+from folkmoot.server.replay import EntryFault
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
-    from folkmoot.core.session.timeouts import Pending
+    from folkmoot.client.session.timeouts import Pending
     from folkmoot.core.state.multiplexer import Multiplexer
 
 
@@ -172,7 +172,7 @@ class PastClient(Client):
     def read(self, call: Query) -> None:
         """Answer a read."""
         try:
-            answer = self._past.query(0, unpack(call.head() + call.body), LOCAL)
+            answer = self._past.query(0, unpack(call.encode()), LOCAL)
             call.value = unpack(pack(answer))
         except CommandError as error:
             call.error = error

@@ -8,9 +8,9 @@ from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager
 from typing import IO, Any, TypeVar
 
-from folkmoot.core.server import progress_report as core
-from folkmoot.offline.reporter import Reporter, Stage
-from folkmoot.views.units import size
+from folkmoot.server import progress_report as core
+from folkmoot.server.offline.reporter import Reporter, Stage
+from folkmoot.server.reports.units import size
 
 T = TypeVar("T")
 SAY_S = 2.0

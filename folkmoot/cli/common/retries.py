@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.client.deadline import NO_DEADLINE, Retry
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster

@@ -18,7 +18,7 @@ from anyio.abc import TaskStatus
 
 from folkmoot.cli.common import blocked_output
 from folkmoot.cli.common.signals import HANDLED, TO_STOP, handling, heeded, receiving
-from folkmoot.system import shell
+from folkmoot.runtime.system import shell
 
 TO_END = (signal.SIGTERM, signal.SIGINT)
 """The signals after which a child process under a grant must exit. The other handled signals are

@@ -12,11 +12,15 @@ import click
 from anyio.abc import SocketStream
 
 from folkmoot.core.errors import ConnectionLost
+from folkmoot.core.protocol.link import Link, Receiver
+from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.runtime.system import endpoint, locks
 from folkmoot.shared import directory
 from folkmoot.shared.attachment import KEEPS_KEY, Attachment
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
-from folkmoot.system import endpoint, locks
+from folkmoot.transport.base import BaseTransport
+from folkmoot.transport.stream_link import StreamLink
 
 _T = TypeVar("_T")
 _REPEATS_MAX = 4
@@ -93,9 +97,21 @@ def _server_identity(root: str) -> tuple[int, int] | None:
     return None
 
 
-async def connect(root: str) -> SocketStream:
-    """Connect to the running server. Raises OSError."""
-    return await endpoint.stream_of(await endpoint.connect(Layout(root).socket))
+class SocketTransport(BaseTransport):
+    """Connects to a directory's running server. Unlike a client's transport, it starts none."""
+
+    def __init__(self, root: str) -> None:
+        super().__init__()
+        self._socket = Layout(root).socket
+
+    async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
+        """Connect to the server. Raises OSError."""
+        stream = await endpoint.stream_of(await endpoint.connect(self._socket))
+        link = StreamLink(self, stream, address, frame_bytes_max)
+        link.identity = LOCAL
+        link.hand_out(receiver)
+        self._running().start_soon(link.run)
+        return link
 
 
 async def connect_to_console(root: str) -> SocketStream:

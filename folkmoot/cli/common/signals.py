@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, NoReturn
 
-from folkmoot.system.interrupts import (
+from folkmoot.runtime.system.interrupts import (
     available_signals,
     is_alarm_set,
     restart_calls_after,
@@ -85,7 +85,7 @@ class Receiver:
         return self
 
     async def __anext__(self) -> int:
-        from folkmoot.system.event_loop import receive
+        from folkmoot.runtime.system.event_loop import receive
 
         while True:
             if (number := (await receive(self._wakeups, 1))[0]) in self._numbers:

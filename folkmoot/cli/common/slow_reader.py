@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, suppress
 from typing import IO, TYPE_CHECKING, Any
 
-from folkmoot.system.descriptors import PIPE_WRITE_BYTES
+from folkmoot.runtime.system.descriptors import PIPE_WRITE_BYTES
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.output import Output

@@ -53,6 +53,8 @@ def reader(options: Options, values: TypedValues) -> Callable[[bytes | None], ob
             return None
         if options.tagged:
             return Tagged(stored_to_form(data, values.codec))
+        if (document := values.document(data)) is not None:
+            return Tagged(document)
         if not options.has_warned_of_form and (doubt := values.output_doubt(data)):
             options.has_warned_of_form = True
             options.notice(f"{doubt}: pass --tagged for an exact form")

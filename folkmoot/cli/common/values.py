@@ -18,18 +18,12 @@ from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
 
-from folkmoot.api.stored_values import StoredCodec, choose_codec
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
 from folkmoot.primitives.values.encoding import UNSUPPORTED_VALUE
-from folkmoot.primitives.values.json_form import (
-    TooDeep,
-    is_deeper_than,
-    loads,
-    stored_from_form,
-    to_form,
-)
+from folkmoot.primitives.values.json_form import TooDeep, loads, stored_from_form, to_form
 from folkmoot.primitives.values.plain_values import unpack_value
+from folkmoot.primitives.values.stored_values import StoredCodec, choose_codec
 
 Codec = Literal["msgpack", "json", "bytes"]
 Type = Literal["text", "int", "json", "bytes", "tagged"]
@@ -61,26 +55,10 @@ class TypedValues:
     """Whether the codec was given or recorded, so that no other is tried."""
 
     @classmethod
-    def like(cls, where: str, samples: Iterable[bytes], said: Codec | None = None) -> TypedValues:
-        """Create a converter from sample values, ignoring those that its codec cannot decode.
-
-        Unless `said` names the codec, this picks the one that decodes the most samples, or "bytes"
-        if that is under half of them. It is only a guess: 5 in JSON is the same byte as 53 in
-        msgpack.
-        """
-        found = list(samples)
-        if said == "bytes":
-            return cls(where, said, tuple(found))
-        read = {
-            codec: [value for data in found if (value := decode(data)) is not _NONE]
-            for codec, decode in _SAMPLERS.items()
-        }
-        if said:
-            return cls(where, said, tuple(read[said]))
-        codec = max(read, key=lambda one: len(read[one]))  # msgpack wins a tie
-        if found and 2 * len(read[codec]) < len(found):
-            return cls(where, "bytes", tuple(found))
-        return cls(where, codec, tuple(read[codec]))
+    def like(cls, where: str, samples: Iterable[bytes], codec: Codec) -> TypedValues:
+        """Create a converter from sample values, ignoring those that `codec` cannot decode."""
+        values = samples if codec == "bytes" else map(_SAMPLERS[codec], samples)
+        return cls(where, codec, tuple(one for one in values if one is not _NONE))
 
     @classmethod
     def of(
@@ -113,6 +91,15 @@ class TypedValues:
             if (value := _DECODERS[codec](data)) is not _NONE:
                 return _with_float_tags(value)
         return data
+
+    def document(self, data: bytes) -> object:
+        """Return a stored list or dict if it can be printed as it is, or else None.
+
+        This saves the copies and checks of `read` and `output_doubt` for most values.
+        """
+        value = _from_msgpack(data) if self.codec == "msgpack" and b"base64" not in data else None
+        is_container = isinstance(value, (list, dict))
+        return value if is_container and to_form(value, int_max=math.inf) is value else None
 
     def decode(self, data: bytes) -> object:
         """Decode a stored value strictly, without trying other codecs. Raises ValueError."""
@@ -279,7 +266,6 @@ def encoding_errors() -> Iterator[None]:
 
 
 _NONE = object()
-_DEEP = object()
 
 
 def _from_msgpack(data: bytes) -> object:
@@ -291,37 +277,20 @@ def _from_msgpack(data: bytes) -> object:
 
 def _from_json(data: bytes) -> object:
     """Decode stored JSON, or return `_NONE` if it is invalid or nested too deeply."""
-    value = _lenient_json(data)
-    return _NONE if value is _DEEP else value
+    try:
+        return loads(data, JSON_DEPTH_MAX, is_stored=True)
+    except ValueError:
+        return _NONE
 
 
 def _json_sample(data: bytes) -> object:
     """Like `_from_json`, but a value that is too deep still counts, as an empty list or dict."""
-    value = _lenient_json(data)
-    if value is _DEEP:
-        return {} if data.lstrip().startswith(b"{") else []
-    return value
-
-
-def _lenient_json(data: bytes) -> object:
-    """Decode JSON that other programs may have written, in which a key can repeat."""
     try:
-        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
-    except RecursionError:
-        return _DEEP
+        return loads(data, JSON_DEPTH_MAX, is_stored=True)
+    except TooDeep:
+        return {} if data.lstrip().startswith(b"{") else []
     except ValueError:
         return _NONE
-    return _DEEP if is_deeper_than(value, JSON_DEPTH_MAX) else value
-
-
-def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not valid JSON")
-
-
-def _finite(digits: str) -> float:
-    if math.isinf(number := float(digits)):
-        raise ValueError(f"{digits} is too large a number")
-    return number
 
 
 def _with_float_tags(value: object) -> object:

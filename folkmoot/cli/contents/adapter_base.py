@@ -14,13 +14,13 @@ import attrs
 
 from folkmoot.cli.common.encoding import check_write_codec, typed_values
 from folkmoot.cli.common.values import SAMPLES, Type, TypedValues
-from folkmoot.core.client.deadline import QuotaRetry
+from folkmoot.client.deadline import QuotaRetry
 from folkmoot.core.errors import ResourceTypeError, UsageError
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN
 from folkmoot.primitives.maps.map_entries import RawEntry
 from folkmoot.primitives.values.encoding import CodecName, PreEncoded, ResourceCodec
 from folkmoot.primitives.values.json_form import stored_from_form, stored_to_form
-from folkmoot.transport.codec import unpack
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster

@@ -433,8 +433,8 @@ def codec_(options: Options, name: str, codec: str | None) -> int:
     Values of a custom codec are handled as bytes. A write whose --codec contradicts the record
     exits with 2, except for `queue put`.
     """
-    from folkmoot.api.stored_values import describe_stored, record_codec
     from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.primitives.values.stored_values import describe_stored, record_codec
 
     async def use(cluster: Cluster) -> int:
         info = await describe_stored(cluster.client, name, timeout=options.timeout)

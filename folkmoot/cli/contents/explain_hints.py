@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from folkmoot.api.explanation import Explanation, clock
-from folkmoot.api.url import shared_path
 from folkmoot.cli.contents.adapters import ADAPTERS
+from folkmoot.client.explanation import Explanation, clock
+from folkmoot.client.url import shared_path
 from folkmoot.core.diagnostics.audit import BULK_DELETION
 
 if TYPE_CHECKING:

@@ -113,7 +113,7 @@ def _open(cluster: Cluster, name: str, settings: dict[str, Any]) -> _Request:
 async def _take(
     cluster: Cluster, requests: list[_Request], wait_s: float, timeout_s: float
 ) -> list[Allowance]:
-    from folkmoot.core.client.deadline import Deadline
+    from folkmoot.client.deadline import Deadline
 
     deadline = Deadline(wait_s)
     while True:

@@ -12,8 +12,8 @@ from folkmoot.cli.common.argument_types import NAME
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.diagnostics.printable import printable
-from folkmoot.views.holders import KINDS, Lock, lock_of
-from folkmoot.views.units import duration
+from folkmoot.server.reports.holders import KINDS, Lock, lock_of
+from folkmoot.server.reports.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster, ResourceInfo

@@ -15,8 +15,8 @@ from folkmoot.cli.common.retries import ReportingRetry
 from folkmoot.cli.common.running import Signals
 from folkmoot.cli.common.values import Codec, TypedValues
 from folkmoot.cli.jobs.lock_and_elect import Run
+from folkmoot.client.session.retry import is_retried
 from folkmoot.core.errors import FolkmootError, TaskLost, TaskTimeout
-from folkmoot.core.session.retry import is_retried
 from folkmoot.primitives.messaging.job_loop import JobLoop
 from folkmoot.primitives.messaging.queue import Queue, Task
 from folkmoot.primitives.values.json_form import stored_to_form

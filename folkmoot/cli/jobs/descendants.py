@@ -34,7 +34,7 @@ class Descendants:
     """Tracks one command's descendants. Enter this context before starting the command."""
 
     def __init__(self, killer: Killer) -> None:
-        """`killer` is told the process groups that each search finds."""
+        """`killer` is told what each search finds."""
         self._killer = killer
         self._sessions = {os.getsid(0)}
         """The POSIX sessions whose orphans belong to the command, and do not count as daemons."""
@@ -56,6 +56,7 @@ class Descendants:
         because it may have forked while /proc was being read.
         """
         children = _children()
+        unrelated = _unrelated(children)
         found = []
         for one in children.pop(os.getpid(), []):
             if one.pid in self._inherited or one.group == os.getpgrp():
@@ -67,7 +68,8 @@ class Descendants:
                 found.append(one)
         for one in found:  # a breadth-first search: the list grows during the loop
             found += children.pop(one.pid, [])
-        self._killer.aim_at({command, *(one.group for one in found)} - {os.getpgrp()})
+        groups = {command, *(one.group for one in found)} - {os.getpgrp()}
+        self._killer.aim_at(groups, unrelated - {one.session for one in found})
         return found
 
     def find_to_end(self, command: int) -> list[Process]:
@@ -79,6 +81,19 @@ class Descendants:
         found = self.find(command)
         self._sessions |= {one.session for one in found}
         return found
+
+
+def _unrelated(children: dict[int, list[Process]]) -> set[int]:
+    """Return all POSIX sessions except those of this process and its ancestors.
+
+    One of those ancestors adopts the command's processes if this process dies.
+    """
+    table = {one.pid: (parent, one.session) for parent in children for one in children[parent]}
+    sessions, pid = {session for _, session in table.values()}, os.getpid()
+    while pid in table:
+        pid, session = table.pop(pid)
+        sessions.discard(session)
+    return sessions
 
 
 def _adopt_orphans(adopts: bool) -> None:

@@ -10,20 +10,33 @@ from __future__ import annotations
 import os
 import secrets
 import subprocess
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Self
 
 _SCRIPT = """
-mark=$1 session=$2 own_group=$3
-while read -r line; do groups=$line; done
+mark=$1 own_group=$2
+look() {
+    read -r stat <"$1/stat" && set -- ${stat##*) } && parent=/proc/$2 group=$3 session=$4
+}
+is_spared() {
+    until case " $spared " in *" $session "*) ;; *) false ;; esac; do
+        look "$parent" || return
+    done
+}
+while read -r line; do groups=${line%;*} spared=${line#*;}; done
 kill -s KILL -- $groups
 for file in $(grep -ls "$mark" /proc/[0-9]*/environ); do
-    read -r stat <"${file%/*}/stat" && set -- ${stat##*) } &&
-        [ "$4" = "$session" ] && [ "$3" != "$own_group" ] && kill -s KILL -- "-$3"
+    look "${file%/*}" && target=$group && [ "$target" != "$own_group" ] &&
+        ! is_spared && kill -s KILL -- "-$target"
 done
 """
 """Kills the process groups on the last line of its input. On Linux, it then finds the groups that
-began after that line by a variable that they have inherited. Daemons have left the session.
+began after that line by a variable that they have inherited. It skips a process if it or one of its
+ancestors is in a POSIX session that the line spares.
+
+Once the command is dead, a step in a new session looks like a daemon. A daemon that began after
+that line is therefore killed too, which is safer than letting a step run without the grant.
 """
 
 
@@ -32,7 +45,7 @@ class Killer:
 
     def __init__(self) -> None:
         self._mark = f"_FOLKMOOT_JOB_{secrets.token_hex(8)}"
-        self._groups: set[int] = set()
+        self._line = ""
 
     @property
     def variables(self) -> dict[str, str]:
@@ -41,7 +54,7 @@ class Killer:
 
     def __enter__(self) -> Self:
         self._shell = subprocess.Popen(  # noqa: S603
-            ["/bin/sh", "-c", _SCRIPT, "sh", self._mark, str(os.getsid(0)), str(os.getpgrp())],
+            ["/bin/sh", "-c", _SCRIPT, "sh", self._mark, str(os.getpgrp())],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
@@ -55,10 +68,12 @@ class Killer:
         with self._shell:
             self._shell.kill()
 
-    def aim_at(self, groups: set[int]) -> None:
-        """Set the process groups to kill."""
+    def aim_at(self, groups: Iterable[int], spared: Iterable[int] = ()) -> None:
+        """Set the process groups to kill, and the POSIX sessions that are not the command's."""
         assert self._shell.stdin is not None, "the shell reads from a pipe"
-        if groups != self._groups:
-            self._groups = groups
+        targets = " ".join(f"-{one}" for one in sorted(groups))
+        line = f"{targets};{' '.join(map(str, sorted(spared)))}\n"
+        if line != self._line:
+            self._line = line
             with suppress(BrokenPipeError):  # an enclosing supervisor is ending all descendants
-                self._shell.stdin.write(b"".join(b"-%d " % one for one in groups) + b"\n")
+                self._shell.stdin.write(line.encode())

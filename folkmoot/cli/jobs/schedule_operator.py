@@ -66,12 +66,7 @@ def run(options: Options, name: str) -> int:
 
     The command does not wait for the run. If the job is running, the run follows it.
     """
-
-    async def use(found: Schedule) -> None:
-        is_new = await found.run_now(timeout=options.timeout)
-        report_change(options, name, is_new, "requested")
-
-    return _with_schedule(options, name, use)
+    return _change(options, name, lambda one: one.run_now(timeout=options.timeout), "requested")
 
 
 @schedule.command(cls=DataCommand)
@@ -82,11 +77,7 @@ def pause(options: Options, name: str) -> int:
 
     Needs the admin permission.
     """
-
-    async def use(found: Schedule) -> None:
-        report_change(options, name, await found.pause(timeout=options.timeout), "paused")
-
-    return _with_schedule(options, name, use)
+    return _change(options, name, lambda one: one.pause(timeout=options.timeout), "paused")
 
 
 @schedule.command(cls=DataCommand)
@@ -97,9 +88,14 @@ def resume(options: Options, name: str) -> int:
 
     Needs the admin permission.
     """
+    return _change(options, name, lambda one: one.resume(timeout=options.timeout), "resumed")
 
+
+def _change(
+    options: Options, name: str, change: Callable[[Schedule], Awaitable[bool]], state: str
+) -> int:
     async def use(found: Schedule) -> None:
-        report_change(options, name, await found.resume(timeout=options.timeout), "resumed")
+        report_change(options, name, await change(found), state)
 
     return _with_schedule(options, name, use)
 

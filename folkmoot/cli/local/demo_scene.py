@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.views.members import ClusterView
+from folkmoot.server.reports.members import ClusterView
 
 
 @attrs.define

@@ -12,7 +12,7 @@ import atexit
 import socket
 from contextlib import ExitStack
 
-from folkmoot.system.socket_options import CAN_RESERVE_PORTS, allow_rebinding
+from folkmoot.runtime.system.socket_options import CAN_RESERVE_PORTS, allow_rebinding
 
 HOST = "127.0.0.1"
 

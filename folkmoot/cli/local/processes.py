@@ -29,20 +29,20 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.api.url import SCHEME, SECURE_SCHEME
 from folkmoot.cli.common.exits import ServerDied
 from folkmoot.cli.local.ports import HOST, Reservation
 from folkmoot.cli.local.ports import free_ports as free_ports
+from folkmoot.client.url import SCHEME, SECURE_SCHEME
 from folkmoot.core.config import Member
+from folkmoot.core.diagnostics.error_text import error_text
 from folkmoot.core.errors import ConfigError, Unavailable
-from folkmoot.core.storage import new_directory
-from folkmoot.core.storage.layout import is_data_directory
+from folkmoot.core.protocol.address import parse_address
 from folkmoot.core.types import NodeId
+from folkmoot.runtime import new_directory
+from folkmoot.runtime.data_layout import is_data_directory
+from folkmoot.runtime.system.processes import ask_to_stop, ending, start_child
+from folkmoot.runtime.system.socket_options import allow_rebinding
 from folkmoot.settings import config_sources
-from folkmoot.system.error_text import error_text
-from folkmoot.system.processes import ask_to_stop, ending, start_child
-from folkmoot.system.socket_options import allow_rebinding
-from folkmoot.transport.address import parse_address
 
 TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
 """Names a client's certificate directory. Servers do not inherit this variable, because their

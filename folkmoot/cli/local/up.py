@@ -25,15 +25,15 @@ from folkmoot.cli.operate.gateway import (
     curl_examples,
     prepare_process,
 )
-from folkmoot.core.storage.layout import is_data_directory
-from folkmoot.system import shell
+from folkmoot.runtime.data_layout import is_data_directory
+from folkmoot.runtime.system import shell
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
     from folkmoot.cli.common.output import Output
     from folkmoot.cli.local.processes import LocalCluster
-    from folkmoot.views.members import ClusterView
+    from folkmoot.server.reports.members import ClusterView
 
 TRY = (
     "folkmoot set greetings me hello",
@@ -173,9 +173,9 @@ async def add_server(
     """Add a server to the running cluster at --url, and remove it again on cancellation."""
     import anyio
 
-    from folkmoot.api.url import addresses_of, shared_path
     from folkmoot.cli.local.processes import newcomer
     from folkmoot.cli.operate.member import joined, leave
+    from folkmoot.client.url import addresses_of, shared_path
 
     if root := shared_path(options.url):
         raise click.UsageError(

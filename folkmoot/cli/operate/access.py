@@ -13,6 +13,7 @@ import click
 from folkmoot.cli.common.argument_types import NAME, Days, Size
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, Options
+from folkmoot.core.diagnostics.server_texts import NO_LEASE_QUOTA
 from folkmoot.core.errors import (
     TOKEN_SECRET,
     BadCommand,
@@ -104,7 +105,7 @@ class _Directory:
 
     async def unix_s(self) -> float:
         """Return the server's time of day, by which tokens expire."""
-        from folkmoot.core.client.deadline import Deadline, Retry
+        from folkmoot.client.deadline import Deadline, Retry
 
         client, left = self._cluster.client, Deadline(self._timeout_s)
         retry = Retry(client, left, is_established=False)  # the connection may be lost meanwhile
@@ -416,7 +417,7 @@ async def _set_quotas(
         try:
             await directory.do("set_quota", who, part)
         except BadCommand as error:
-            if "no quota 'leases'" in str(error):
+            if NO_LEASE_QUOTA.match(error):
                 raise BadCommand(NEEDS_UPGRADE) from error
             raise
         options.applied = "maybe"
@@ -443,6 +444,10 @@ def issue(options: Options, name: str, days: int, full_access: bool) -> int:
 
     While access control is off, a token can read and change everything, so the first one for a
     NAME needs --full-access.
+
+    A client with FOLKMOOT_TLS_TOKEN_FILE switches to a new token for the same NAME when you replace
+    that file. If its token expires first, it loses its session, and its calls raise
+    PermissionDenied until the file has a valid one.
 
     If the cluster has no room for another token, those that expired first are revoked.
     """

@@ -14,7 +14,7 @@ from folkmoot.history.checking import SECONDS, Report, check
 from folkmoot.history.picture import picture
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
-from folkmoot.views.problems import State
+from folkmoot.server.reports.problems import State
 
 _EXITS = {
     Verdict.LINEARIZABLE: State.OK,

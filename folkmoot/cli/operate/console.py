@@ -10,6 +10,7 @@ import click
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.core.protocol.address import cause_of
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream
@@ -55,8 +56,8 @@ def console(options: Options, port: int) -> int:
     The editor uses the resource's recorded codec, and asks you to choose one if unlabelled values
     are ambiguous. With the bytes codec or a custom one, a string stands for its UTF-8 bytes.
     """
-    from folkmoot.api.url import shared_path
     from folkmoot.cli.common import running
+    from folkmoot.client.url import shared_path
 
     root = shared_path(options.url)
     if root is None:
@@ -70,11 +71,11 @@ def console(options: Options, port: int) -> int:
 async def _serve(options: Options, root: str, port: int, signals: Signals) -> int:
     import anyio
 
-    from folkmoot.admin.http import HttpServer
-    from folkmoot.admin.relay import Relay
     from folkmoot.cli.common.members import check_cluster_name, survey
     from folkmoot.cli.common.shared_directory import connect_to_console, keep_serving
     from folkmoot.core.errors import ConfigError, ConnectionLost
+    from folkmoot.server.admin.http import HttpServer
+    from folkmoot.server.admin.relay import Relay
 
     starting = anyio.Lock()
 
@@ -97,7 +98,9 @@ async def _serve(options: Options, root: str, port: int, signals: Signals) -> in
         try:
             url = await tasks.start(HttpServer(relay, f"127.0.0.1:{port}", None).run) + relay.path
         except ConfigError as error:
-            raise ConfigError(str(error).replace("admin.listen", "--port")) from None
+            raise ConfigError(
+                f"cannot listen on 127.0.0.1:{port}: {cause_of(error)}; set another --port"
+            ) from None
         signals.deliver = lambda number: tasks.cancel_scope.cancel()
         if options.out.is_terminal:
             options.out.line(f"Console for {root}:\n\n    {url}\n")

@@ -16,7 +16,7 @@ from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.operate.server import server_config, server_options
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.system import disk
+from folkmoot.runtime.system import disk
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.output import Output
@@ -49,6 +49,14 @@ def doctor(options: Options, /, **given: Any) -> int:
     failing, and jobs that have kept others waiting for a minute. Only an administrator is warned
     of broken resources, resources that changed when the log was replayed, limits and quotas that
     are 80% used, and client credentials that expire within 21 days.
+
+    A token is watched until a later one is issued for its client, or the server restarts.
+    Credentials that last under 21 days always cause a warning. For a script that connects only
+    briefly, check its certificate with `folkmoot certs show`. An address with many sessions is
+    refused at three quarters of limits.sessions_max, and the warning then uses that lower limit.
+    Memory is the resident size as a share of what it could grow to, and is measured on Linux only.
+    The top prefix and client come from a sample of 500, and can be a minute old. For each kind of
+    quota or credential, a server lists the 20 most urgent clients.
 
     With a server's options, it checks settings, memory, swap, the data directory, fsync time,
     certificates, the keyring and host names. Before startup, it also checks ports and the open file
@@ -86,8 +94,8 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
     also lists that server's files.
     """
     from folkmoot.cli.common.output import to_json
-    from folkmoot.core.server.self_report import host_facts, settings_of
     from folkmoot.core.version import __version__
+    from folkmoot.server.self_report import host_facts, settings_of
 
     checkup, server = _check_up(options, given, hides_names=True)
     made_at = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
@@ -121,8 +129,8 @@ def _check_up(
 ) -> tuple[Checkup, NodeConfig | None]:
     from folkmoot.cli.common.machines import load_machines
     from folkmoot.cli.operate.doctor_checkup import HERE, Checkup
-    from folkmoot.views.diagnosis import Finding
-    from folkmoot.views.problems import State
+    from folkmoot.server.reports.diagnosis import Finding
+    from folkmoot.server.reports.problems import State
 
     checkup, server = Checkup(hides_names=hides_names), None
     # A client certificate in the environment belongs to the operator. Use it for requests to the
@@ -138,7 +146,7 @@ def _check_up(
         if is_described or (node.data_dir and not is_client) or not node.is_embedded:
             load_machines(options, given.pop("machines"))
             options.tls_directory = "" if operator else None
-            server = server_config(options, **given)
+            server = server_config(options, **given).node
             options.tls_directory = operator or server.tls.directory
             checkup.findings[HERE].append(Finding(State.OK, "settings", "valid"))
     except ConfigError as error:

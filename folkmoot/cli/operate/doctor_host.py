@@ -23,28 +23,28 @@ from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.errors import FolkmootError, StorageError
+from folkmoot.core.protocol.address import cause_of, check_reachable, parse_address
 from folkmoot.core.replica.membership.founding import check_founder
-from folkmoot.core.server.self_report import host_facts, settings_of
-from folkmoot.core.server.stored_members import check_owner
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.storage import layout, new_directory
-from folkmoot.core.storage.backups import rescue_folder
-from folkmoot.core.storage.backups.live_copy import current_manifest
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.core.storage.keyring import KeyMissing, Keyring
-from folkmoot.core.storage.log.segment import Segment
-from folkmoot.core.storage.opening import require_working_locks
-from folkmoot.core.storage.recovery import check_has_no_data
-from folkmoot.core.storage.snapshots.snapshot_file import read_header
-from folkmoot.core.storage.snapshots.stored_snapshot import file_names
-from folkmoot.node import check_plain_text
-from folkmoot.system import clocks, disk, ownership, processes, volumes
-from folkmoot.system.descriptors import raise_limit, room_for_links
-from folkmoot.transport.address import cause_of, check_reachable, parse_address
+from folkmoot.runtime import data_layout, new_directory
+from folkmoot.runtime.data_directory import require_working_locks
+from folkmoot.runtime.system import clocks, disk, ownership, processes, volumes
+from folkmoot.runtime.system.descriptors import raise_limit, room_for_links
+from folkmoot.server.node import check_plain_text
+from folkmoot.server.reports import diagnosis
+from folkmoot.server.reports.diagnosis import Finding, judged
+from folkmoot.server.reports.problems import State
+from folkmoot.server.self_report import host_facts, settings_of
+from folkmoot.server.storage.backups import rescue_folder
+from folkmoot.server.storage.backups.live_copy import current_manifest
+from folkmoot.server.storage.disk.files import DirectoryFiles
+from folkmoot.server.storage.keyring import KeyMissing, Keyring
+from folkmoot.server.storage.log.segment import Segment
+from folkmoot.server.storage.recovery import check_has_no_data
+from folkmoot.server.storage.snapshots.snapshot_file import read_header
+from folkmoot.server.storage.snapshots.stored_snapshot import file_names
+from folkmoot.server.stored_members import check_owner
 from folkmoot.transport.credentials import KEY, credentials_in
-from folkmoot.views import diagnosis
-from folkmoot.views.diagnosis import Finding, judged
-from folkmoot.views.problems import State
 
 SYNCS, SYNCS_S = 200, 1.0
 """The fsync test stops after this many syncs or this many seconds, whichever comes first."""
@@ -155,7 +155,7 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
     directory = Path(config.data_dir or "")
     wrong = partial(judged, "identity", advice=_OTHER_DIRECTORY, fails=True)
     found = None
-    if layout.is_data_directory(directory):
+    if data_layout.is_data_directory(directory):
         found = current_manifest(DirectoryFiles(directory)).identity
     elif directory.is_dir():
         check_has_no_data(DirectoryFiles(directory))
@@ -201,9 +201,9 @@ def _directory(config: NodeConfig) -> Iterator[Finding]:
 
 def _stored_files(directory: Path) -> Iterator[Path]:
     """Yield the files that a server opens. A volume may have others, such as lost+found."""
-    for name in layout.OPENED_AT_STARTUP:
+    for name in data_layout.OPENED_AT_STARTUP:
         yield directory / name
-    if layout.is_data_directory(directory):
+    if data_layout.is_data_directory(directory):
         for name in rescue_folder.listed_files(current_manifest(DirectoryFiles(directory))):
             yield from ((directory / name).parent, directory / name)
 
@@ -253,7 +253,7 @@ def _credentials(config: NodeConfig) -> Iterator[Finding]:
 
 def _keyring(config: NodeConfig) -> Iterator[Finding]:
     keyring, directory = Keyring.load(config.storage.keyring), Path(config.data_dir or "")
-    if os.access(directory / layout.MANIFEST, os.R_OK):
+    if os.access(directory / data_layout.MANIFEST, os.R_OK):
         _check_keys(DirectoryFiles(directory, keyring))
     if config.storage.keyring:
         yield Finding(State.OK, "keyring", f"key {keyring.current_id}")

@@ -115,9 +115,9 @@ def gateway(options: Options, /, **flags: Any) -> int:
 
     import anyio
 
-    from folkmoot.api.url import configured_url
     from folkmoot.cli.common.blocked_output import STDERR, written_by_thread
     from folkmoot.cli.operate.server import has_uvloop, start_logging
+    from folkmoot.client.url import configured_url
     from folkmoot.gateway.settings import Settings
 
     configured_url(options.url, "--url")
@@ -139,7 +139,7 @@ def prepare_process() -> None:
             remedy = "run `pip install '.[gateway]'` in a Folkmoot checkout"
             raise UsageError(f"the gateway needs {package}: {remedy}")
 
-    from folkmoot.system.descriptors import raise_limit
+    from folkmoot.runtime.system.descriptors import raise_limit
 
     raise_limit()
     # The gateway reports conflicting settings itself. Python would store each distinct warning.

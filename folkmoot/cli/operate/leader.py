@@ -11,7 +11,7 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliGroup, Options
 
 if TYPE_CHECKING:
-    from folkmoot.views.members import ClusterView, MemberView
+    from folkmoot.server.reports.members import ClusterView, MemberView
 
 POLL_INTERVAL_S = 0.05
 

@@ -12,7 +12,7 @@ from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.lease_id import FROM_VARIABLE, read_lease_id
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.core.errors import without_secrets
-from folkmoot.views.units import duration
+from folkmoot.server.reports.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster

@@ -13,10 +13,10 @@ import click
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.core.errors import UsageError
-from folkmoot.system import disk, locks, ownership
+from folkmoot.runtime.system import disk, locks, ownership
 
 if TYPE_CHECKING:
-    from folkmoot.views.members import ClusterView
+    from folkmoot.server.reports.members import ClusterView
 
 POLL_S = 0.25
 USE_COLUMNS = {"node_id": "member", "key": "key", "current": "current", "size_bytes": "bytes"}
@@ -39,7 +39,7 @@ def init(options: Options, file: Path) -> None:
     folkmoot keyring init cluster.keys
     FOLKMOOT_STORAGE_KEYRING=cluster.keys folkmoot server ...
     """
-    from folkmoot.core.storage import new_directory
+    from folkmoot.runtime import new_directory
 
     new_directory.check_path(file.parent)
     with _alone_with(file):
@@ -60,7 +60,7 @@ def rotate(options: Options, file: Path) -> None:
     Re-encryption runs as part of compaction and needs space for the copies. A fully compacted
     member starts it at the next write.
     """
-    from folkmoot.core.storage.keyring import Keyring
+    from folkmoot.server.storage.keyring import Keyring
 
     if disk.is_special(file):
         raise UsageError(f"{file} is not a regular file: copy the keyring to one, and rotate that")
@@ -81,7 +81,7 @@ def show(options: Options, file: Path) -> None:
 
     Secret keys are not shown.
     """
-    from folkmoot.core.storage.keyring import Keyring
+    from folkmoot.server.storage.keyring import Keyring
 
     found = Keyring.load(str(file))
     for key in found.keys:  # no table: a narrow terminal must not cut a public key short
@@ -102,7 +102,7 @@ def status(options: Options, file: Path, wait: bool) -> int:
     with 1.
     """
     from folkmoot.cli.common import running
-    from folkmoot.core.storage.keyring import Keyring
+    from folkmoot.server.storage.keyring import Keyring
 
     found = Keyring.load(str(file))
     known = [key.id for key in found.keys]
@@ -192,8 +192,8 @@ def _alone_with(file: Path) -> Iterator[None]:
 
 def _add_key(options: Options, file: Path, before: bytes) -> None:
     """Replace the file, durably and in one step, by `before` and a new key."""
-    from folkmoot.core.storage.disk.files import DirectoryFiles
-    from folkmoot.core.storage.keyring import Key
+    from folkmoot.server.storage.disk.files import DirectoryFiles
+    from folkmoot.server.storage.keyring import Key
 
     key, path = Key.generate(), file.resolve()
     new = path.with_name(f"{path.name}.{key.id}.partial")

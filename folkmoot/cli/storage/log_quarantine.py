@@ -12,19 +12,18 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from folkmoot.cli.storage.offline import stopped_member
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.resources.directory import TOGETHER
-from folkmoot.core.storage import layout
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.metadata.known_faults import write_known_faults
-from folkmoot.core.storage.opening import require_working_locks
-from folkmoot.offline.entries import entry_in
-from folkmoot.offline.member import StoppedMember
-from folkmoot.system.ownership import keep_owner
+from folkmoot.runtime import data_layout
+from folkmoot.runtime.data_directory import require_working_locks
+from folkmoot.runtime.system.ownership import keep_owner
+from folkmoot.server.offline.entries import entry_in
+from folkmoot.server.offline.member import StoppedMember, stopped_member
+from folkmoot.server.storage.disk.files import DirectoryFiles
+from folkmoot.server.storage.disk.memory import MemoryFiles
+from folkmoot.server.storage.keyring import Keyring
+from folkmoot.server.storage.metadata.known_faults import write_known_faults
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
@@ -49,7 +48,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
     if _WORD.fullmatch(call):
         call = repr(call)
     fault = Fault.of(index, resource_id, call, "").marked()
-    with stopped_member(options, directory, (), MemoryFiles()) as member:
+    with stopped_member(options.load().node, directory, (), MemoryFiles()) as member:
         require_working_locks(directory, is_exclusive=member.config.storage.exclusive_volume)
         _check(member, fault)
         known = {(one.index, one.resource_id): one for one in member.store.known_faults}
@@ -61,7 +60,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
             write_known_faults(files, list(known.values()))
         finally:
             files.close()
-        keep_owner([directory / layout.KNOWN_FAULTS], directory)
+        keep_owner([directory / data_layout.KNOWN_FAULTS], directory)
         return True
 
 

@@ -61,8 +61,8 @@ def check_succession(after: Path | int | None, *, no_successor: bool) -> None:
 
 def index_after(options: Options, after: Path | int | None, *keyrings: str) -> int:
     """Return the log index that --after stands for, or 0 without that option."""
-    from folkmoot.core.storage.keyring import Keyring
-    from folkmoot.offline.replaced import last_index
+    from folkmoot.server.offline.replaced import last_index
+    from folkmoot.server.storage.keyring import Keyring
 
     if not isinstance(after, Path):
         return after or 0
@@ -77,7 +77,11 @@ def warn_of_consequences(
 
     `url` is the new cluster's.
     """
-    from folkmoot.offline.consequences import describe_repeats, exceeded_limits, repeatable_work
+    from folkmoot.server.offline.consequences import (
+        describe_repeats,
+        exceeded_limits,
+        repeatable_work,
+    )
 
     options.url = url  # FOLKMOOT_URL may name the live cluster of which this is a copy
     work = repeatable_work(state)

@@ -14,7 +14,7 @@ In reading order:
     compaction_estimate     how much space the next compaction needs
     majority                which member's disk limits the cluster, and which members should lead
     memory.MemoryBudget     one per server: the reserve, and limits for buffers and restores
-    host                    functions for commands and views, which have no running server
+    host                    functions for commands and reports, which have no running server
     startup                 whether a server has the memory to start
 
 Invariants:

@@ -32,6 +32,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.space_shortage import Supply
 from folkmoot.core.types import NodeId
 
+WEEK_MS = 7 * 24 * 3600 * 1000
+"""The log time between erasures of deleted data, and for which an earlier state is kept."""
 TRANSFER_LOG_RATIO = 1
 """Limits the log retained for a follower that is receiving a snapshot, as a multiple of the space
 still free for new writes. Retained log uses up that same space, so at a ratio of 1 it stops growing

@@ -1,6 +1,6 @@
 """The memory budget: the reserve, and limits for client buffers and snapshot restores.
 
-Pure: no I/O, no clock, no randomness. `system/free_memory.py` takes the measurements.
+Pure: no I/O, no clock, no randomness. `runtime/system/free_memory.py` takes the measurements.
 
 A server that runs out of memory stops, and stops again at every start, because the same state needs
 the same memory.

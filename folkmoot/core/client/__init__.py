@@ -1,28 +1,8 @@
-"""The client's I/O: runs a session on an event loop and a transport.
+"""Two module paths that are public. The client itself is in `folkmoot.client`.
 
-`SessionDriver` feeds frames and time to the pure `core.session` and carries out its effects.
-`Client` adds the `ResourceHandle` objects through which proxies send commands and queries. A client
-belongs to one event loop in one process.
+Pickled proxies name `resource_recipe`, and other releases load them, so it cannot move. `resource`
+exports two types of the API reference. Nothing else belongs here.
 
-A command takes this path:
-
-1. `ResourceHandle.send` creates a `Call`, and the driver queues it in the session.
-2. The driver takes a *turn*: one synchronous pass over received frames, timers and effects.
-   `Connections` writes the resulting frames to the server.
-3. The response arrives in the inbox of `Connections`, which triggers another turn. That turn
-   completes the `Call`, and wakes the task that awaits it.
-
-Events and state changes take the same path back, to the request table and the handles' listeners.
-
-Read `driver`, `connections`, `resource` and `client` first. The other modules support:
-
-- Timeouts, retries and background loops: `deadline`, `background`, `call_hook`.
-- Transactions: `command_collector`, `open_transactions`.
-- Code that holds a grant: `blocks`, `unreported`.
-- Forks, process lifetimes and pickling: `process_check`, `session_proofs`, `resource_recipe`.
-- Monitoring: `observers`, `telemetry`, `observed`, `stats`.
-
-See also docs/internals/client.md.
-
-May import `core.session`, the core's helper packages and `transport`.
+`resource_recipe` may import only the foundation modules. `resource` imports the client, which is
+the one exception to the layers, so no module of Folkmoot may import it.
 """

@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness.
 
-`core/server/audit_trail.py` writes the records. They contain the names of identities, resources and
+`server/audit_trail.py` writes the records. They contain the names of identities, resources and
 operations, and never a key, a value or a secret.
 """
 

@@ -105,6 +105,7 @@ GUESSES: dict[str, dict[str, str]] = {
         "add_entry_listener": "await m.on_change(function)",
         "incr incrby hincrby": 'await cluster.counter_map("counts").add(key)',
     },
+    "Message": {"ack": "async with topic.cursor(name) as messages:"},
     "MultiMap": {
         "add set": "await m.put(key, value)",
         "remove_all": "await m.delete(key)",
@@ -170,8 +171,6 @@ GUESSES: dict[str, dict[str, str]] = {
         "alter alter_and_get": "await value.modify(function)",
     },
     "Worker": {"join": "await worker.wait()", "stop shutdown": "await worker.close()"},
-    # These are listed only so that Python does not suggest a method such as `release`.
-    **{name: {} for name in ("Campaign", "DoubleBarrier", "Grant", "Schedule")},
 }
 
 CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
@@ -244,3 +243,22 @@ CLIENT_GUESSES: dict[tuple[str, str], dict[str, str]] = {
 
 They are answered both on that class and on `Cluster`.
 """
+
+OPTIONS = {
+    "ex": "ttl=",
+    "px": "ttl=, in seconds",
+    "ttl_ms": "ttl=, in seconds",
+    "timeout_ms": "timeout=, in seconds",
+    "expire": "ttl=",
+    "expires": "ttl=",
+    "expires_in": "ttl=",
+    "lease": "ttl=",
+    "deadline": "timeout=, in seconds from now, to limit only this call (a key expires with ttl=)",
+    "version": "if_version=",
+    "makepath": "parents=",
+    "ephemeral": "owned=",
+    "countdown": "delay=",
+    "eta": "delay=, in seconds from now",
+    "token": "fence=, with the grant itself",
+}
+"""What to write for the keyword arguments of other libraries."""

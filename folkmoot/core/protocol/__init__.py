@@ -11,10 +11,13 @@ The main modules, in the order in which a command passes through them:
     snapshot_data.py    at a compaction, the applied state is handed to the storage as `Frozen`
     snapshot_files.py   an `ArchiveTable` lists the resulting files for followers and backups
 
+Below them, `codec.py` decodes untrusted msgpack safely, `frame.py` splits a stream into frames,
+`link.py` has the contracts of every transport, and `address.py` parses addresses.
+
 Read `levels.py` and `releases.py` next, for how formats change during an upgrade. Each remaining
 module defines the records of one feature. docs/internals/wire.md describes the wire protocol.
 
 Pure: no I/O, no clock, no randomness.
 
-May import only `transport` and the foundation modules.
+May import only the foundation modules.
 """

@@ -1,6 +1,6 @@
 """How far a member has applied its log, which a later start must be able to repeat.
 
-Pure: no I/O, no clock, no randomness. `core/storage/metadata/applied_file.py` stores it.
+Pure: no I/O, no clock, no randomness. `server/storage/metadata/applied_file.py` stores it.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness. The state produces a `Frozen`
 (core/state/snapshot_freeze.py), and is restored from a `SnapshotSource`
 (core/state/multiplexer.py). The storage keeps the data without interpreting it
-(core/storage/snapshots/compaction.py).
+(server/storage/snapshots/compaction.py).
 
 A snapshot at the *compaction index* S has two kinds of content:
 

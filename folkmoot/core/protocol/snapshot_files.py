@@ -1,8 +1,8 @@
 """Descriptions of the files that make up a snapshot.
 
 Pure: no I/O, no clock, no randomness. MANIFEST lists these files locally
-(core/storage/metadata/manifest.py). For a follower or a backup, they form an *archive*
-(core/storage/snapshots/archive.py), whose contents an `ArchiveTable` lists.
+(server/storage/metadata/manifest.py). For a follower or a backup, they form an *archive*
+(server/storage/snapshots/archive.py), whose contents an `ArchiveTable` lists.
 
 The table identifies each file by the node that created it, its file ID on that node, its size and
 its chained checksum. An archive's ID is a hash of its table, so equal IDs imply equal contents. A
@@ -20,11 +20,11 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.log_write import LogPoint
-from folkmoot.transport.codec import pack, unpack
 
 FILE_HEADER_BYTES = 128
-"""The size of a snapshot file's header (core/storage/snapshots/snapshot_file.py)."""
+"""The size of a snapshot file's header (server/storage/snapshots/snapshot_file.py)."""
 FILES_MAX = 1 << 16
 """More files than this in one table are refused when it is decoded."""
 _NUMBER_MAX = (1 << 64) - 1

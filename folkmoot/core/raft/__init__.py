@@ -28,7 +28,7 @@ docs/internals/raft.md has the details.
 
 Pure: no I/O, no clock, no randomness of its own.
 
-May import the core's helper packages and `transport`.
+May import the core's helper packages and foundation modules.
 """
 
 from __future__ import annotations

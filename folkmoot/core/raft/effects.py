@@ -30,6 +30,7 @@ committed, so only those count as durable in the meantime.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
@@ -56,29 +57,29 @@ class LogRead:
     bytes_max: int
 
 
-@lazy_attrs.define
 class Ready:
     """The work that the driver should do now. It is falsy if there is none.
 
     The driver may handle the fields in any order. It must perform the writes in order, and call
     `Raft.durable` only for writes that are on disk.
+
+    Each turn makes two of these, mostly empty, so only the fields that have work are assigned.
     """
 
-    messages: list[tuple[NodeId, Message]]
-    writes: list[Write]
     commit_index: int
     """The index to apply up to. It is both committed and durable on this server (bug B9)."""
-    advanced: bool
+    advanced = False
     """Whether `commit_index` has risen since the previous `Ready`."""
-    reads: list[ReadState]
-    reads_lost: list[int]
+    messages: Sequence[tuple[NodeId, Message]] = ()
+    writes: Sequence[Write] = ()
+    reads: Sequence[ReadState] = ()
+    reads_lost: Sequence[int] = ()
     """Tokens of failed reads: the leader is unknown, changed, refused or did not reply."""
-    log_reads: list[LogRead]
-    trace: list[TraceEvent]
-    is_news: bool = True
+    log_reads: Sequence[LogRead] = ()
+    trace: Sequence[TraceEvent] = ()
 
     def __bool__(self) -> bool:
-        return self.is_news
+        return vars(self).keys() != {"commit_index"}
 
 
 class Effects:
@@ -93,7 +94,6 @@ class Effects:
 
     __slots__ = (
         "_durable",
-        "_empty_ready",
         "_held",
         "_open",
         "_pending_writes",
@@ -122,7 +122,6 @@ class Effects:
         self.trace: list[TraceEvent] = []
         self.traces_commits = False
         """Whether to trace commits too. They are as frequent as writes, so this is optional."""
-        self._empty_ready = Ready([], [], 0, False, [], [], [], [], is_news=False)
         self._open: Write | None = None
         self._written = 0
         """Number of the newest write."""
@@ -133,7 +132,7 @@ class Effects:
         self._durable = 0
         self._held: list[tuple[int, NodeId, Message]] = []
         self._pending_writes: deque[list[int]] = deque()
-        """For each pending log write: [write number, `durable_index` once it completes]."""
+        """For each pending change of the log: [write number, `durable_index` after it]."""
 
     @property
     def is_term_durable(self) -> bool:
@@ -187,12 +186,7 @@ class Effects:
         """Queue `batch` to be appended to the log on disk."""
         write = self._open or self._begin()
         write.batches.append(batch)
-        if (
-            self._pending_writes and self._pending_writes[-1][0] == self._written
-        ):  # `_record_log_end`, inlined
-            self._pending_writes[-1][1] = batch.last_index
-        else:
-            self._pending_writes.append([self._written, batch.last_index])
+        self._pending_writes.append([write.number, batch.last_index])
 
     def write_truncation(self, index: int) -> None:
         """Queue a truncation after `index`. Later entries stop counting as durable at once."""
@@ -202,7 +196,6 @@ class Effects:
         write.truncate_after = index
         # Entries that are about to be truncated must not be acknowledged (§3.8, bug B7).
         self._revoke_durability_after(index)
-        self._record_log_end(index)
 
     def write_install(self, point: LogPoint) -> None:
         """Queue the replacement of the log with a snapshot that ends at `point`.
@@ -213,7 +206,7 @@ class Effects:
         self._begin().install = point
         # After a crash, the disk could hold either the old log or the snapshot (§3.8).
         self._revoke_durability_after(self.reported_commit)
-        self._record_log_end(point.index)
+        self._pending_writes.append([self._written, point.index])
 
     def _revoke_durability_after(self, index: int) -> None:
         """Stop counting entries above `index` as durable, and drop their held acknowledgements."""
@@ -228,20 +221,15 @@ class Effects:
         self.writes.append(write)
         return write
 
-    def _record_log_end(self, last_index: int) -> None:
-        if self._pending_writes and self._pending_writes[-1][0] == self._written:
-            self._pending_writes[-1][1] = last_index
-        else:
-            self._pending_writes.append([self._written, last_index])
-
     def durable(self, number: int) -> None:
         """Record that all writes up to `number` are on disk, and release the waiting messages."""
         assert self._durable <= number <= self._submitted, (
             f"write {number} durable after {self._durable}, of {self._submitted} handed out"
         )
         self._durable = number
-        while self._pending_writes and self._pending_writes[0][0] <= number:
-            self.durable_index = self._pending_writes.popleft()[1]
+        pending = self._pending_writes
+        while pending and pending[0][0] <= number:
+            self.durable_index = pending.popleft()[1]
         if self._held:
             waiting = []
             for entry in self._held:
@@ -255,47 +243,31 @@ class Effects:
 
     def take(self, commit_index: int) -> Ready:
         """Return the accumulated effects and clear them."""
+        ready = Ready()
         # A server applies only entries that are durable on its own disk (bug B9).
-        apply_index = min(commit_index, self.durable_index)
-        assert apply_index >= self.reported_commit, (
-            f"{apply_index} to apply after {self.reported_commit}"
-        )
-        if not (
-            apply_index > self.reported_commit
-            or self.messages
-            or self.writes
-            or self.reads
-            or self.reads_lost
-            or self.log_reads
-            or self.trace
-        ):
-            self._empty_ready.commit_index = apply_index
-            return self._empty_ready
-        ready = Ready(
-            self.messages,
-            self.writes,
-            apply_index,
-            apply_index > self.reported_commit,
-            self.reads,
-            self.reads_lost,
-            self.log_reads,
-            self.trace,
-        )
-        self.reported_commit = apply_index
-        self._submitted, self._open = self._written, None
+        ready.commit_index = index = min(commit_index, self.durable_index)
+        if index != self.reported_commit:
+            assert index > self.reported_commit, f"{index} to apply after {self.reported_commit}"
+            ready.advanced, self.reported_commit = True, index
         if self.messages:
-            self.messages = []
+            ready.messages, self.messages = self.messages, []
         if self.writes:
-            self.writes = []
+            ready.writes = self.take_writes()
         if self.reads:
-            self.reads = []
+            ready.reads, self.reads = self.reads, []
         if self.reads_lost:
-            self.reads_lost = []
+            ready.reads_lost, self.reads_lost = self.reads_lost, []
         if self.log_reads:
-            self.log_reads = []
+            ready.log_reads, self.log_reads = self.log_reads, []
         if self.trace:
-            self.trace = []
+            ready.trace, self.trace = self.trace, []
         return ready
+
+    def take_writes(self) -> list[Write]:
+        """Return the accumulated writes and clear them."""
+        writes, self.writes = self.writes, []
+        self._submitted, self._open = self._written, None
+        return writes
 
 
 def _acknowledges_after(message: Message, index: int) -> bool:

@@ -54,6 +54,7 @@ class LogView:
         "_times",
         "configuration_batches",
         "last_index",
+        "last_log_time",
         "last_term",
         "start_index",
         "start_log_time",
@@ -66,6 +67,7 @@ class LogView:
     start_log_time: int
     last_index: int
     last_term: int
+    last_log_time: int
     configuration_batches: list[Batch]
     """The batches in the log that hold a configuration, in order. Few, and kept in memory."""
     _ends: array[int]
@@ -119,21 +121,18 @@ class LogView:
         """The first index that has not been compacted."""
         return self.start_index + 1
 
-    @property
-    def last_log_time(self) -> int:
-        """The log time of the last batch, in milliseconds."""
-        return self._times[-1] if self._times else self.start_log_time
-
     # -- writing -------------------------------------------------------------------------------
 
     def append(self, batch: Batch) -> None:
         """Add the next batch."""
-        last = self.last_index
-        assert batch.first_index == last + 1, f"batch from {batch.first_index} after index {last}"
-        assert batch.term >= self.last_term, f"term {batch.term} after term {self.last_term}"
-        last_time = self._times[-1] if self._times else self.start_log_time
-        assert batch.log_time >= last_time, f"log time {batch.log_time} after {last_time}"
+        assert batch.first_index == self.last_index + 1, (
+            f"batch from {batch.first_index} after index {self.last_index}"
+        )
+        assert batch.log_time >= self.last_log_time, (
+            f"log time {batch.log_time} after {self.last_log_time}"
+        )
         if batch.term != self.last_term or not self._run_terms:
+            assert batch.term >= self.last_term, f"term {batch.term} after term {self.last_term}"
             self._run_starts.append(batch.first_index)
             self._run_terms.append(batch.term)
             self.last_term = batch.term
@@ -142,6 +141,7 @@ class LogView:
         self._ends.append(batch.last_index)
         self._times.append(batch.log_time)
         self.last_index = batch.last_index
+        self.last_log_time = batch.log_time
         if batch.flags & FLAG_CONFIGURATION:
             self.configuration_batches.append(batch)
         if self._cache_bytes > self._cache_limit:
@@ -164,6 +164,7 @@ class LogView:
             self.configuration_batches.pop()
         self.last_index = index
         self.last_term = self._run_terms[-1] if self._run_terms else self.start_term
+        self.last_log_time = self.log_time_at(index)
 
     def compact_to(self, index: int) -> None:
         """Discard the batches up to the boundary `index`, at amortized constant cost each."""
@@ -200,7 +201,7 @@ class LogView:
         """Empty the log, so that its next entry follows `index`."""
         self.start_index = self.last_index = index
         self.start_term = self.last_term = term
-        self.start_log_time = log_time
+        self.start_log_time = self.last_log_time = log_time
         self.configuration_batches = []
         self._ends, self._times = array("Q"), array("Q")
         self._run_starts, self._run_terms = [], []
@@ -322,9 +323,11 @@ class LogView:
 
     def slice(self, first: int, last: int) -> list[Batch] | None:
         """Return the batches that hold first..last; None when one of them is not in memory."""
-        assert self.first_index <= first <= last <= self.last_index, (
+        assert self.start_index < first <= last <= self.last_index, (
             f"{first}..{last} asked of a log {self.first_index}..{self.last_index}"
         )
+        if (newest := self._cache[-1]).first_index == first:  # the usual case needs no search
+            return [newest]
         start = bisect_left(self._ends, first)
         if start < self._cache_first:
             return None

@@ -35,6 +35,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import Member
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, UsageError
 from folkmoot.core.protocol.batch import Batch, Kind
+from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
 from folkmoot.core.protocol.levels import (
     PROGRAM,
     PROGRAM_LEVEL,
@@ -45,7 +46,6 @@ from folkmoot.core.protocol.levels import (
     level_of,
 )
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 MEMBERS_MAX = 1024
 """The most members that a configuration may have. Decoding enforces it."""

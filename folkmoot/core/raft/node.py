@@ -33,7 +33,7 @@ from typing import Any
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.errors import NotLeader, Overloaded, RemoteProtocolError
 from folkmoot.core.protocol.batch import Batch, Group
-from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.raft.effects import Ready
 from folkmoot.core.raft.election import Elections
 from folkmoot.core.raft.follower import Follower
@@ -177,8 +177,7 @@ class Raft(RaftQueries):
         """
         if now > self.state.now:
             self.state.now = now
-        leader = self._leader if self._leader is not None else self._require_leader()
-        return leader.propose(groups, flags)
+        return (self._leader or self._require_leader()).propose(groups, flags)
 
     def begin(self, configuration: Configuration, now: float) -> None:
         """Adopt a newly bootstrapped cluster's configuration, and start the election timer."""
@@ -316,11 +315,12 @@ class Raft(RaftQueries):
 
     def ready(self) -> Ready:
         """Return all effects since the previous call."""
-        if self._leader is not None:
-            self._leader.flush()
-        else:
-            self._forwarded.flush()
+        (self._leader or self._forwarded).flush()
         return self._effects.take(self.state.commit_index)
+
+    def take_writes(self) -> list[Write]:
+        """Return only the writes since the previous call. Other effects wait for `ready`."""
+        return self._effects.take_writes()
 
     # -- messages ------------------------------------------------------------------------------
 

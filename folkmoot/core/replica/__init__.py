@@ -1,6 +1,6 @@
 """The logic of one server: it connects Raft, the replicated state, storage and clients.
 
-A driver (`core/server`, or the simulator) passes inputs to a `Replica` and calls `turn`. A *turn*
+A driver (`server`, or the simulator) passes inputs to a `Replica` and calls `turn`. A *turn*
 is one iteration of the server's main loop. It handles the pending inputs in bulk and never awaits,
 so nothing here needs a lock. `Replica` creates its components and passes each one its
 collaborators. None of them imports `Replica`: their shared state is in `LocalMember`, and

@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Such a server continues its log in memory (core/storage/disk/guarded.py), so that its data can be
+Such a server continues its log in memory (server/storage/disk/guarded.py), so that its data can be
 saved. It still accepts the commands that concern only a running session, such as releasing a lock,
 because no session outlives this server. Every other command is replaced by an entry that only
 fails. Refusing the whole frame would not work: a client resends some commands until they are

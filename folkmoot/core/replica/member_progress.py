@@ -7,7 +7,7 @@ Lag in entries does not show it either, because a quiet cluster writes few. A me
 *stalled* for as long as it lacks an entry and acknowledges no further one.
 
 An idle leader has nothing to measure, so it appends an empty entry before a step that depends on
-other members. Meanwhile, each server tests its own disk: see `core/server/disk_watchdog.py`.
+other members. Meanwhile, each server tests its own disk: see `server/disk_watchdog.py`.
 """
 
 from __future__ import annotations

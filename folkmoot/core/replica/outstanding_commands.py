@@ -91,8 +91,8 @@ class SessionCommands:
     """The unanswered commands of one local session, oldest first."""
 
     next_sequence: int
-    groups: deque[tuple[int, Group]] = attrs.field(factory=deque)
-    """A (first sequence number, commands) pair for each accepted frame of commands."""
+    groups: deque[Group] = attrs.field(factory=deque)
+    """The accepted frames of commands."""
     routed: int = 0
     """How many groups at the front of `groups` are in flight. The rest wait to be routed."""
     since: float = 0.0
@@ -146,11 +146,16 @@ class OutstandingCommands:
     """
     has_backlog: bool = False
     """Whether the last `take` left entries waiting, or could not pass any to a leader."""
+    uncontested_bytes: int = attrs.field(init=False)
+    """No session `is_full` as long as at most this many bytes would be outstanding."""
     _round: int = 0
     """The current round of fair queueing."""
     _route: object = None
     check_at: float = 0.0
     """When `take` next checks for groups that need a retry."""
+
+    def __attrs_post_init__(self) -> None:
+        self.uncontested_bytes = min(self.session_bytes_max, self.bytes_max // 4 * 3)
 
     @property
     def is_behind(self) -> bool:
@@ -184,12 +189,12 @@ class OutstandingCommands:
         gone = self.sessions.pop(session_id, None)
         if gone is not None:
             if session_id in self.waiting and not self.has_backlog:
-                for first, group in islice(gone.groups, gone.routed, None):
-                    self.first[session_id, first] = group
+                for group in islice(gone.groups, gone.routed, None):
+                    self.first[session_id, group.first_sequence] = group
             self._stop_waiting(session_id)
             self._mark_unrouted(gone)
             self.size_bytes -= gone.size_bytes
-            self.count -= sum([group.count for _, group in gone.groups])
+            self.count -= sum([group.count for group in gone.groups])
         self.held.pop(session_id, None)
         self.closes.pop(session_id, None)
 
@@ -200,7 +205,7 @@ class OutstandingCommands:
     def in_flight(self, session_id: int) -> int:
         """How many of the session's commands are unanswered."""
         session = self.sessions[session_id]
-        return session.next_sequence - session.groups[0][0] if session.groups else 0
+        return session.next_sequence - session.groups[0].first_sequence if session.groups else 0
 
     def route_again(self, session_id: int, now: float) -> None:
         """Schedule an early retry of a session's commands.
@@ -267,17 +272,23 @@ class OutstandingCommands:
 
     def add_commands(self, session_id: int, group: Group, now: float) -> None:
         """Queue a session's next group of commands for routing."""
-        session = self.sessions[session_id]
-        group.arrived_at = now
-        session.groups.append((session.next_sequence, group))
+        session, size_bytes = self.sessions[session_id], len(group.payload)
+        group.arrived_at, group.first_sequence = now, session.next_sequence
+        session.groups.append(group)
         session.next_sequence += group.count
-        session.size_bytes += len(group.payload)
-        self.size_bytes += len(group.payload)
+        session.size_bytes += size_bytes
+        self.size_bytes += size_bytes
         self.count += group.count
         if self.size_bytes > DECODED_BYTES_MAX:
             group.decoded = None
-        if session_id not in self.held and session_id not in self.waiting:
-            self.waiting[session_id] = self._round
+        if session_id not in self.held:
+            self.waiting.setdefault(session_id, self._round)
+
+    def add_routed(self, session_id: int, group: Group, now: float) -> None:
+        """Add a group that is already in flight. No other command may be outstanding."""
+        assert not self.size_bytes, f"{self.size_bytes} bytes of commands were overtaken"
+        self.add_commands(session_id, group, now)
+        self._take_all([], now)
 
     def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
         """Replace each of a session's groups that is waiting to be proposed or forwarded.
@@ -289,10 +300,11 @@ class OutstandingCommands:
             return
         session = self.sessions[session_id]
         queued = list(islice(session.groups, session.routed, None))
-        for position, (first, old) in enumerate(queued, session.routed):
-            if (new := rewrite(first, old)) is not old:
-                new.arrived_at, new.decoded = old.arrived_at, None
-                session.groups[position] = first, new
+        for position, old in enumerate(queued, session.routed):
+            if (new := rewrite(old.first_sequence, old)) is not old:
+                new.arrived_at, new.first_sequence = old.arrived_at, old.first_sequence
+                new.decoded = None
+                session.groups[position] = new
                 growth = len(new.payload) - len(old.payload)
                 session.size_bytes += growth
                 self.size_bytes += growth
@@ -303,17 +315,17 @@ class OutstandingCommands:
         if session is None:
             return
         groups = session.groups
-        while groups and groups[0][0] + groups[0][1].count <= last_sequence + 1:
-            _, group = groups.popleft()
-            self.timings.written(session_id, group.count, group.arrived_at, now)
-            size_bytes = len(group.payload)
+        while groups and (group := groups[0]).first_sequence + group.count - 1 <= last_sequence:
+            del groups[0]
+            count, size_bytes = group.count, len(group.payload)
+            self.timings.written(session_id, count, group.arrived_at, now)
             session.size_bytes -= size_bytes
             self.size_bytes -= size_bytes
-            self.count -= group.count
+            self.count -= count
             if session.routed:
                 session.routed -= 1
                 self.in_flight_bytes -= size_bytes
-                self.in_flight_count -= group.count
+                self.in_flight_count -= count
             session.since = now
         if self.waiting and session.routed == len(groups):
             self._stop_waiting(session_id)
@@ -354,20 +366,30 @@ class OutstandingCommands:
         `route` is any value that changes whenever routed groups may have been lost. It is None if
         there is currently no route.
         """
-        if route is not None and (route != self._route or now >= self.check_at):
-            self._repeat(now, 0.0 if route != self._route else self.retry_s)
-        self._route = route
+        if route != self._route or now >= self.check_at:
+            if route is not None:
+                self._repeat(now, self.retry_s if route == self._route else 0.0)
+            self._route = route
         if route is None or is_full:
             self.has_backlog = True
             return []
-        taken = self._take_first() if self.first else []
-        if self.waiting and not self.first:
-            is_small = self.size_bytes <= ROUTE_BYTES and self.size_bytes <= self.batch_bytes
-            if is_small and self.count <= IN_FLIGHT_COMMANDS:
-                self._take_all(taken, now)
-            else:
-                self._take_fairly(taken, now)
-        self.has_backlog = bool(self.first or self.waiting)
+        taken: list[Group] = []
+        if self.first:
+            taken = self._take_first()
+            if self.first:
+                self.has_backlog = True
+                return taken
+        if (
+            self.size_bytes <= self.batch_bytes
+            and self.size_bytes <= ROUTE_BYTES
+            and self.count <= IN_FLIGHT_COMMANDS
+            and not self.held
+        ):
+            self._take_all(taken, now)
+            self.has_backlog = False
+        else:
+            self._take_fairly(taken, now)
+            self.has_backlog = bool(self.waiting)
         return taken
 
     def _take_first(self) -> list[Group]:
@@ -383,18 +405,18 @@ class OutstandingCommands:
         return taken
 
     def _take_all(self, taken: list[Group], now: float) -> None:
-        """Append all waiting commands to `taken`. This is the fast path for a short queue."""
+        """Append all waiting commands to `taken`. No session may be held."""
         for session_id in self.waiting:
             session = self.sessions[session_id]
-            if not session.routed:
+            if session.routed:
+                taken += islice(session.groups, session.routed, None)
+            else:
+                taken += session.groups
                 session.since = now
-            for _, group in islice(session.groups, session.routed, None):
-                self.in_flight_bytes += len(group.payload)
-                self.in_flight_count += group.count
-                taken.append(group)
             session.routed = len(session.groups)
             if session_id in self.closes:
                 taken.append(self.closes[session_id])
+        self.in_flight_bytes, self.in_flight_count = self.size_bytes, self.count
         self.waiting.clear()
 
     def _take_fairly(self, taken: list[Group], now: float) -> None:
@@ -413,7 +435,7 @@ class OutstandingCommands:
             (group_round, _), number, session_id = turns[0]
             self._round = max(self._round, group_round)
             session = self.sessions[session_id]
-            group = session.groups[session.routed][1]
+            group = session.groups[session.routed]
             session.finish_bytes = self._finish_bytes(session_id)
             if not session.routed:
                 session.since = now
@@ -443,7 +465,7 @@ class OutstandingCommands:
         than ROUND_BYTES come last.
         """
         session = self.sessions[session_id]
-        is_large = len(session.groups[session.routed][1].payload) > ROUND_BYTES
+        is_large = len(session.groups[session.routed].payload) > ROUND_BYTES
         return self._finish_bytes(session_id) // ROUND_BYTES, is_large
 
     def _finish_bytes(self, session_id: int) -> int:
@@ -454,7 +476,7 @@ class OutstandingCommands:
         """
         session = self.sessions[session_id]
         begin_bytes = max(session.finish_bytes, self.waiting[session_id] * ROUND_BYTES)
-        return begin_bytes + len(session.groups[session.routed][1].payload)
+        return begin_bytes + len(session.groups[session.routed].payload)
 
     def take_keep_alives(self) -> list[list[int]]:
         """Remove and return the queued keep-alives, at most one per session."""
@@ -483,7 +505,7 @@ class OutstandingCommands:
 
     def _mark_unrouted(self, session: SessionCommands) -> None:
         """Mark all of a session's groups as no longer in flight."""
-        for _, group in islice(session.groups, session.routed):
+        for group in islice(session.groups, session.routed):
             self.in_flight_bytes -= len(group.payload)
             self.in_flight_count -= group.count
         session.routed = 0

@@ -30,6 +30,12 @@ class StoragePort(SnapshotPort, Protocol):
         `Replica.settle` right after this turn.
         """
 
+    def write_at_once(self, writes: Sequence[Write]) -> int | None:
+        """Perform writes between turns, and return the last number that may be acknowledged.
+
+        If the disk is slow or busy, queue them as `submit` does, and return None.
+        """
+
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         """Read batches from the log, starting with the one that contains `first_index`."""
 

@@ -127,6 +127,11 @@ class SessionExpiry:
             return math.inf
         return now + max((at - self._raft.leader_time(now)) / 1000, 0.001)
 
+    def tick_at(self, state: Multiplexer, now: float) -> float:
+        """Return the earliest time at which a TICK can be due. An entry may make it unnecessary."""
+        at = self._next_tick(state) if self._raft.is_leader_ready else None
+        return math.inf if at is None else now + (at - self._raft.leader_time(now)) / 1000
+
     def is_left_to_log(self, state: Multiplexer) -> bool:
         """Return whether an unapplied entry will trigger the state machines' earliest deadline.
 

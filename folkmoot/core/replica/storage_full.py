@@ -31,10 +31,10 @@ from typing import TYPE_CHECKING
 
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, decode_operations
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.serving.admission import marked
 from folkmoot.core.state.resources.directory import MARKERS
-from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.multiplexer import Multiplexer

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness.
 
 Each member stores these in its data directory at its first start, and from then on ignores the
-corresponding settings (`core/server/startup.py`). Replicated limits determine the results of
+corresponding settings (`server/startup.py`). Replicated limits determine the results of
 entries, so changing one could lose data:
 
 1. A 400 KiB value, which `value_bytes_max` allows, is written and acknowledged.
@@ -23,10 +23,10 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits, with_replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
 from folkmoot.core.protocol.levels import Calls, Levels, higher
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 _FRAME_OVERHEAD_BYTES = 4096
 

@@ -8,7 +8,7 @@ when exactly the entries up to such a boundary are applied. A compaction is due 
 `compaction_log_bytes` of log, or the size of the state file if that is larger. It can also be
 requested, which seals the active segment early. The reasons are a log that would be slow to replay
 (`replay_trigger.py`), a stop, a backup, a low disk, a snapshot that a follower has no space for,
-and files that lack the current encryption key.
+files that lack the current encryption key, and the weekly erasure of deleted data.
 
 One pass rewrites only as many files as the disk has space for. Further passes at the same index
 use the space gained, and need neither a freeze nor a new segment. Such passes also erase deleted
@@ -24,8 +24,10 @@ from typing import Any, Protocol
 import attrs
 
 from folkmoot.core.budget.disk import DiskBudget
-from folkmoot.core.config import StorageConfig
+from folkmoot.core.config import LimitsConfig, StorageConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKind
 from folkmoot.core.raft import Configuration, Raft
 from folkmoot.core.snapshot.compaction_states import (
@@ -41,7 +43,6 @@ from folkmoot.core.snapshot.jobs import Job, Roll
 from folkmoot.core.snapshot.replay_trigger import ReplayTrigger
 from folkmoot.core.state.machine_faults import NotSaved
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.transport.codec import pack, unpack
 
 SLICE_BYTES = 64 << 10
 """Bytes of records to serialize in one turn, which takes about a millisecond."""
@@ -71,6 +72,7 @@ OVERDUE_FACTOR = 2
 """A sole member compacts during startup if its log has reached this multiple of the size or replay
 time that normally triggers a compaction.
 """
+_LIMITS_LEVEL = 9
 _WORKING = frozenset({Phase.SEALING, Phase.FREEZING, Phase.WRITING})
 
 
@@ -145,6 +147,8 @@ class CompactionPolicy:
         self._minimize_until = -math.inf
         self._erase_index = 0
         """Data that was deleted at or before this index is being erased. 0 if none is."""
+        self._erase_from = math.inf
+        """The first compaction that reaches this log index also erases deleted data."""
         self._unerased_files = 0
         """The number of files that were still to be erased when the last pass began."""
         self._needs_snapshot_at: int | None = None
@@ -211,8 +215,8 @@ class CompactionPolicy:
     def _serialized(self) -> Frozen:
         assert self._multiplexer.freezing is not None, "nothing is frozen"
         frozen = self._multiplexer.freezing.result()
-        configuration = self._raft.configuration_at(frozen.index)
-        frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(configuration)
+        record = encode_members(self._raft.configuration_at(frozen.index), self._multiplexer.limits)
+        frozen.records[RecordKind.CONFIGURATION, 0] = record
         return frozen
 
     def _empty_job(self, index: int) -> Frozen:
@@ -221,6 +225,8 @@ class CompactionPolicy:
 
     def _write(self, frozen: Frozen) -> None:
         minimize = self._clock() < self._minimize_until
+        if frozen.index >= self._erase_from:
+            self._erase_index, self._erase_from = frozen.index, math.inf
         frozen = attrs.evolve(frozen, minimize=minimize, erase_index=self._erase_index)
         self._unerased_files = self._storage.unerased_files(self._erase_index)
         self._last_job = attrs.evolve(frozen, ledger=Ledger(), records={})
@@ -360,6 +366,17 @@ class CompactionPolicy:
         if self.has_deleted_data(index):
             self._erase_index, self._rewrite_at = max(self._erase_index, index), now
 
+    def erase_all(self, now: float) -> None:
+        """Compact the applied log, and erase everything that it has deleted from the snapshot.
+
+        One pass does both, so that a server that runs only briefly finishes before it stops.
+        """
+        index = self._multiplexer.index
+        if self.request(index):
+            self.erase(index, now)
+        else:
+            self._erase_from = index
+
     def hold(self, *, is_held: bool) -> None:
         """Forbid or allow freezing the state for a new snapshot. A running compaction continues."""
         self.is_held = is_held
@@ -496,15 +513,31 @@ class CompactionPolicy:
             self._erase_index = 0
 
 
-def encode_members(configuration: Configuration) -> bytes:
-    """Encode the cluster configuration as a snapshot record."""
-    return pack([configuration.index, configuration.encode()])
+def encode_members(configuration: Configuration, limits: LimitsConfig) -> bytes:
+    """Encode the cluster configuration as a snapshot record.
+
+    From feature level 9, it includes the replicated limits, which a restore takes from there.
+    """
+    fields = configuration.encode()
+    if level_of(configuration.levels, PROGRAM) >= _LIMITS_LEVEL:
+        fields["limits"] = replicated_limits(limits)
+    return pack([configuration.index, fields])
 
 
 def decode_members(record: bytes) -> Configuration:
-    """Decode a record from `encode_members`. Raises StorageCorrupt."""
+    """Return the configuration in a record from `encode_members`. Raises StorageCorrupt."""
+    return decode_members_and_limits(record)[0]
+
+
+def decode_members_and_limits(record: bytes) -> tuple[Configuration, dict[str, int]]:
+    """Like `decode_members`, but also return the limits, which are empty below level 9."""
     try:
         index, members = unpack(record)
-        return Configuration.decode(members, index)
+        fields = {**members}
+        limits = fields.pop("limits", {})
+        configuration = Configuration.decode(fields, index)
+        if not is_dict_of(int, limits):
+            raise TypeError(f"limits {limits!r:.80}")
     except (RemoteProtocolError, TypeError, ValueError) as error:
         raise StorageCorrupt(f"the snapshot's member list is malformed:  {error}") from error
+    return configuration, limits

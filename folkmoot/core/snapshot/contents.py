@@ -15,9 +15,9 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.sessions.session_state import LEASE_RECORD
-from folkmoot.transport.codec import pack, unpack
 
 
 @lazy_attrs.define

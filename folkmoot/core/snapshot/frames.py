@@ -18,8 +18,8 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.transport.codec import pack, unpack
-from folkmoot.transport.frame import encode_frame
+from folkmoot.core.protocol.codec import pack, unpack
+from folkmoot.core.protocol.frame import encode_frame
 
 OFFER, ASK, CHUNK, DAMAGED = 66, 67, 68, 69
 """Frame types on a link between members."""

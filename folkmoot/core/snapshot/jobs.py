@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness of its own. A job only calls the store that it is given.
 
-Each job waits for the disk, so the server's loop posts it and `core/server/housekeeper.py` runs it.
-A compaction is not a job, because it takes many steps (core/storage/snapshots/compaction.py).
+Each job waits for the disk, so the server's loop posts it and `server/housekeeper.py` runs it.
+A compaction is not a job, because it takes many steps (server/storage/snapshots/compaction.py).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from folkmoot.core.protocol.snapshot_files import ArchiveTable
 
 
 class ArchivePort(Protocol):
-    """A snapshot that is open for reading (core/storage/snapshots/archive.py)."""
+    """A snapshot that is open for reading (server/storage/snapshots/archive.py)."""
 
     table: ArchiveTable
     encoded: bytes
@@ -47,7 +47,7 @@ class ArchivePort(Protocol):
 
 
 class IncomingPort(Protocol):
-    """A snapshot that is being received (core/storage/snapshots/incoming_snapshot.py)."""
+    """A snapshot that is being received (server/storage/snapshots/incoming_snapshot.py)."""
 
     received: list[int]
 
@@ -78,7 +78,7 @@ class IncomingPort(Protocol):
 
 
 class StorePort(Protocol):
-    """The part of the storage (core/storage/log_store.py) that jobs call."""
+    """The part of the storage (server/storage/log_store.py) that jobs call."""
 
     @property
     def incoming(self) -> IncomingPort:
@@ -107,6 +107,10 @@ class StorePort(Protocol):
 
     def keep_past(self, *, is_wanted: bool) -> None:
         """Start keeping restore points for earlier states, or delete them if not `is_wanted`."""
+        ...
+
+    def expire_past(self, log_time: int) -> None:
+        """Stop keeping the compacted log and the states from before `log_time`."""
         ...
 
     def archive(self) -> ArchivePort | None:
@@ -212,11 +216,15 @@ class KeepPast:
 
     exclusive: ClassVar[bool] = False
     is_wanted: bool
+    expired_time: int = 0
+    """The log time before which no state is needed any more, or 0."""
 
     def run(self, store: StorePort) -> StorageError | None:
         """Update the rescue folder."""
         try:
             store.keep_past(is_wanted=self.is_wanted)
+            if self.expired_time:
+                store.expire_past(self.expired_time)
         except StorageError as error:
             return error
         return None

@@ -34,5 +34,5 @@ Reading order:
 
 Pure: no I/O, no clock, no randomness.
 
-May import the core's helper packages and `transport`.
+May import the core's helper packages and foundation modules.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from enum import Enum
 from operator import itemgetter
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 import attrs
 
@@ -115,6 +115,12 @@ class Ended:
     index: int
 
 
+class LeaseEnded(Ended):
+    """Notice that a lease has ended. `session_id` is the lease's ID."""
+
+    __slots__ = ()
+
+
 @lazy_attrs.frozen
 class Found:
     """A decoded FINDINGS entry: one server's report of where state machines did or did not fail.
@@ -161,25 +167,87 @@ class LevelRise:
 
 
 @lazy_attrs.define
+class Resynced:
+    """A session was sent a `resync` event, in place of a resource's events that were dropped."""
+
+    session_id: int
+    resource_id: int
+
+
+class Dropped(NamedTuple):
+    """A queue has given up on a job."""
+
+    kind: str
+    """The kind of note with which it said so (`journal.py`)."""
+    queue: str
+
+
+@lazy_attrs.define
 class Applied:
     """The results and events of a batch, which a server passes on to its own clients."""
 
     results: list[Results] = attrs.field(factory=list)
     """Command results in log order, including cached results for duplicates."""
-    opened: list[Opened] = attrs.field(factory=list)
-    kept: list[Kept] = attrs.field(factory=list)
-    ended: list[Ended] = attrs.field(factory=list)
-    leases_ended: list[Ended] = attrs.field(factory=list)
-    dirty: dict[int, None] = attrs.field(factory=dict)
+    notices: dict[type, list[Any]] = attrs.field(factory=dict)
+    """All other output, by its type and in log order. Most batches have none."""
+    dirty: dict[int, None] = attrs.field(factory=dict, init=False)
     """The IDs of live sessions with new events, in the order of their first new event."""
-    failed: list[ResourceFailed] = attrs.field(factory=list)
-    """The resources that broke in this batch."""
-    found: list[Found] = attrs.field(factory=list)
-    audited: list[Audited] = attrs.field(factory=list)
-    level_rise: LevelRise | None = None
-    flooded: Flooded | None = None
-    """A warning about the first resource whose events this batch omitted, if any."""
-    resyncs: int = 0
-    """The number of `resync` events that this batch published."""
-    dropped: list[tuple[str, str]] = attrs.field(factory=list)
-    """A kind of note (`journal.py`) and a queue's name, for each job that it gave up on."""
+
+    def add(self, notice: object) -> None:
+        """Add a notice, of a type that one of the properties returns."""
+        self.notices.setdefault(type(notice), []).append(notice)
+
+    @property
+    def opened(self) -> list[Opened]:
+        """The outcomes of requests to open a session."""
+        return self.notices.get(Opened, [])
+
+    @property
+    def kept(self) -> list[Kept]:
+        """The confirmations of keep-alives."""
+        return self.notices.get(Kept, [])
+
+    @property
+    def ended(self) -> list[Ended]:
+        """The sessions that have ended."""
+        return self.notices.get(Ended, [])
+
+    @property
+    def leases_ended(self) -> list[LeaseEnded]:
+        """The leases that have ended."""
+        return self.notices.get(LeaseEnded, [])
+
+    @property
+    def failed(self) -> list[ResourceFailed]:
+        """The resources that broke."""
+        return self.notices.get(ResourceFailed, [])
+
+    @property
+    def found(self) -> list[Found]:
+        """The servers' reports of machine faults."""
+        return self.notices.get(Found, [])
+
+    @property
+    def audited(self) -> list[Audited]:
+        """The records for the audit log."""
+        return self.notices.get(Audited, [])
+
+    @property
+    def dropped(self) -> list[Dropped]:
+        """The jobs that queues gave up on."""
+        return self.notices.get(Dropped, [])
+
+    @property
+    def resyncs(self) -> int:
+        """The number of `resync` events that were published."""
+        return len(self.notices.get(Resynced, ()))
+
+    @property
+    def level_rise(self) -> LevelRise | None:
+        """The last rise of the feature level, if any."""
+        return self.notices[LevelRise][-1] if LevelRise in self.notices else None
+
+    @property
+    def flooded(self) -> Flooded | None:
+        """A warning about the first resource whose events were omitted, if any."""
+        return self.notices[Flooded][0] if Flooded in self.notices else None

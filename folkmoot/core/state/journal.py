@@ -4,7 +4,7 @@ Pure: no I/O, no clock, no randomness.
 
 The journal is not replicated state: no decision depends on it, and snapshots omit it. Each server
 builds it from the entries that it applies, so it starts at the snapshot that the server loaded.
-`folkmoot/api/explanation.py` formats it for users.
+`folkmoot/client/explanation.py` formats it for users.
 
 Each note (`Happening`) has a kind, such as::
 
@@ -41,7 +41,7 @@ from folkmoot.core.diagnostics.audit import BULK_DELETION
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.core.protocol.codec import pack, unpack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.sessions.table import Session
@@ -58,7 +58,7 @@ EXPIRED_JOB = "folkmoot.expired"
 """The kind of note with which a queue reports that it has deleted an expired job."""
 DEAD_PILE = "folkmoot.dead_pile"
 """The kind of note with which a queue that keeps many dead letters reports another one."""
-_COUNTED = frozenset({DROPPED, EXPIRED_JOB, DEAD_PILE})
+COUNTED = frozenset({DROPPED, EXPIRED_JOB, DEAD_PILE})
 """The kinds of notes that go to `Applied.dropped`, and are not stored in the journal."""
 NAME_MAX = 100
 """`explain` returns this many of a resource's latest notes, whatever their kind.
@@ -209,14 +209,9 @@ class Journal:
         """
         self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources whose grants were lost most recently."""
-        self.dropped: list[tuple[str, str]] = []
-        """The current batch's `Applied.dropped`."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Add a note to the history of the named resource."""
-        if happening[2] in _COUNTED:
-            self.dropped.append((happening[2], name))
-            return
         found = self._by_name.get(name)
         if found is None:
             found = self._by_name[name] = []

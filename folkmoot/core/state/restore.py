@@ -27,6 +27,7 @@ from folkmoot.core.errors import (
     UsageError,
     text_of,
 )
+from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.levels import Levels, check_known
 from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind, SnapshotSource
@@ -39,12 +40,12 @@ from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.resources.resource_types import UnknownType
 from folkmoot.core.state.sessions.session_state import LEASE_RECORD
 from folkmoot.core.state.sessions.table import Session, SessionTable
-from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 BROKEN_FIELDS = 9
 """The length of a broken resource's record, which has no state and appends the fault."""
 _DISCARDED = "discarded"
 _KEYS = "idempotency keys"
+_DELETIONS = "deletions"
 CORE_VERSION = 1
 """The format version of all records. It is stored in the core record, which comes first."""
 
@@ -165,6 +166,9 @@ class Restore:
         check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
         policy = more[2:]
+        if policy[-2:-1] == [_DELETIONS]:
+            *policy, _, pairs = policy
+            self._sessions.deletions = dict(pairs)
         if policy[-2:-1] == [_KEYS]:
             *policy, _, chunks = policy
             self._sessions.keys.restore(chunks)
@@ -179,7 +183,7 @@ class Restore:
         if self._directory.named(fields[1]) or fields[0] in self._directory.resources:
             raise ValueError(f"a second resource with the id or the name of {fields[:2]!r:.80}")
         if len(fields) == BROKEN_FIELDS:
-            self._add_broken(fields[:6], Fault.unpack(fields[-1]))
+            self._add_broken(fields[:6], Fault.unpack(fields[-1]), int(fields[6] or 0))
             return
         known = self._known.get(fields[0])
         if known is not None and known.index <= self.index:
@@ -224,9 +228,9 @@ class Restore:
         self._directory.add(resource, is_restored=True)
         return resource
 
-    def _add_broken(self, identity: list[Any], fault: Fault) -> None:
+    def _add_broken(self, identity: list[Any], fault: Fault, last_token: int = 0) -> None:
         """Add a broken resource, whose type this server need not know."""
-        machine = BrokenMachine(fault)
+        machine = BrokenMachine(fault, last_token)
         resource = Resource.restored(identity, machine)
         self._directory.add(resource, is_restored=True)
         self._directory.broken[resource.id] = resource
@@ -313,9 +317,9 @@ def encode_core(
     ranges = [*sessions.discarded, *discarded]
     restores = [_DISCARDED, ranges] if ranges else []
     keys = [_KEYS, sessions.keys.snapshot()] if sessions.keys.size else []
-    return pack(
-        [*fields, *sessions.policy.as_data(), *lease_clock_data(sessions), *restores, *keys]
-    )
+    deletions = [_DELETIONS, list(sessions.deletions.items())] if sessions.deletions else []
+    optional = [*lease_clock_data(sessions), *restores, *keys, *deletions]
+    return pack([*fields, *sessions.policy.as_data(), *optional])
 
 
 def lease_clock_data(sessions: SessionTable) -> list[list[object]]:

@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
@@ -36,7 +37,6 @@ from folkmoot.core.state.resources.queue_census import COUNTED_TYPES, QueueCensu
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions.table import Session
 from folkmoot.core.util.disposal import STEP_ITEMS
-from folkmoot.transport.codec import pack
 
 _BIN_32, _ARRAY_32 = b"\xc6", b"\xdd"
 _RECORD_BYTES = 64
@@ -98,11 +98,11 @@ class Changes:
         self.touch_resource(resource)
         resource.touched = max(touched, resource.touched)
 
-    def break_resource(self, resource: Resource, fault: Fault) -> None:
+    def break_resource(self, resource: Resource, fault: Fault, last_token: int) -> None:
         """Replace a failed machine with a `BrokenMachine`, and mark it for the next snapshot."""
         resource.touched = 0
         self.touch_resource(resource)
-        resource.mark_broken(fault)
+        resource.mark_broken(fault, last_token)
 
     def add_session(self, session: Session) -> None:
         """Note a new session."""
@@ -277,7 +277,8 @@ def record_of(subject: Session | Resource, deadlines: Deadlines) -> bytes:
     if isinstance(subject, Session):
         return Session.encode(subject.snapshot())
     if subject.fault is not None:
-        return pack([*subject.identity(), None, None, subject.fault.pack()])
+        last_token = subject.machine.stays_until or None
+        return pack([*subject.identity(), last_token, None, subject.fault.pack()])
     if subject.machine.folkmoot_has_large_record:
         return _large_record(subject)
     return pack([*subject.identity(), *_state(subject, deadlines)])

@@ -9,8 +9,11 @@ finalizer therefore leaves its contents here, whether it was cleared, deleted or
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from itertools import compress
+from operator import attrgetter
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -19,8 +22,21 @@ STEP_ITEMS = 4096
 """About how many objects one step handles."""
 
 _pending: deque[Iterator[None]] = deque()
-_servers: list[None] = []
-"""One element for each server in this process. They may run in different threads."""
+_servers: list[bool] = []
+"""One `True` for each server in this process. They may run in different threads."""
+
+
+class Disposable:
+    """Base class of objects that leave work to a server when they become unreachable."""
+
+    _on_collection: Callable[[], object] = int
+    # This finalizer runs only C functions. In a `def __del__`, a signal handler could run, and
+    # Python would discard its exception.
+    __del__ = property(attrgetter("_on_collection"))
+
+    def _dispose_by(self, steps: Iterator[None]) -> None:
+        """Do what `dispose` does, once this object is freed. `steps` must not refer to it."""
+        self._on_collection = partial(_pending.extend, compress([steps], _servers))
 
 
 class DeferredFree(list[T]):
@@ -60,7 +76,7 @@ def step() -> bool:
 @contextmanager
 def in_steps() -> Iterator[None]:
     """Defer freeing during the block, which must call `step` regularly."""
-    _servers.append(None)
+    _servers.append(True)
     try:
         yield
     finally:

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness.
 
 Each raises ValueError with a message of the form "expected ...". The caller names the setting and
-checks the range. Addresses are parsed in `transport/address.py`.
+checks the range. Addresses are parsed in `core/protocol/address.py`.
 """
 
 from __future__ import annotations

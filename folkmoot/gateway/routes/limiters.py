@@ -72,7 +72,7 @@ async def acquire_rate(
         name, rate=rate, per=per, burst=burst, window=window, timezone=timezone
     )
     allowance, settings = await call.gateway.resource_settings.after(
-        _acquire(call, limiter, count, wait), limiter
+        _acquire(call, call.client.keep_open(limiter), count, wait), limiter
     )
     body: Allowed = {**permits_of(allowance), "settings": settings}
     return Response(dumps(body), headers=allowance.headers, media_type="application/json")

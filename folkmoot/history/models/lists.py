@@ -57,7 +57,10 @@ def sequence(resource: Resource) -> Iterator[Part]:
     for call in resource.effective("insert", "set", "pop", "remove", "index"):
         part.add(call, _step, call.name, call.args, call.output)
     for call in resource.effective("slice"):
-        part.add(call, _see, max(0, call.args[0]), *call.output)
+        start, (found, length) = call.args[0], call.output
+        if start < 0:  # the result is one value or, from a server of release 0.9, all
+            start = max(0, min(length + start, length - len(found)))
+        part.add(call, _see, start, found, length)
     for call in resource.effective("clear", DELETED):
         part.add(call, becomes, ())
     for call in resource.calls:

@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
+from folkmoot.core.protocol.codec import pack
 from folkmoot.history.calls import DELETED, UNKNOWN, Call, Resource, shown
 from folkmoot.history.models.key_ranges import KeyRange, operations_by_key
 from folkmoot.history.models.part import Part, field, fits
 from folkmoot.history.search import Operation, Rule
-from folkmoot.transport.codec import pack
 
 ANY_VERSION = KEEP_TTL = -1
 DELETED_AT_ONCE = 1000

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import folkmoot
 from folkmoot import Cluster, Map, Topic
-from folkmoot.core.runtime.backend import gather_results
+from folkmoot.runtime.backend import gather_results
 
 P = TypeVar("P")
 

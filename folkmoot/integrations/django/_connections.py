@@ -17,10 +17,10 @@ from django.conf import settings
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-from folkmoot.core.client import call_hook
-from folkmoot.core.diagnostics.loggers import client as logger
-from folkmoot.core.runtime.backend import running_backend
+from folkmoot.client import call_hook
 from folkmoot.integrations._django_caches import create_caches
+from folkmoot.runtime.backend import running_backend
+from folkmoot.runtime.loggers import client as logger
 from folkmoot.sync.runtime.thread import is_in_loop
 
 if TYPE_CHECKING:

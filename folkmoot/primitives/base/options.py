@@ -8,7 +8,7 @@ from enum import Enum
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, runtime_checkable
 
-from folkmoot.core.client.resource import Fence as Fence
+from folkmoot.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, integer, seconds
 from folkmoot.primitives.maps._expiry import EPOCH

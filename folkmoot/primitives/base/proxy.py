@@ -7,27 +7,24 @@ proxy has written.
 
 from __future__ import annotations
 
-import inspect
 import operator
 from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
-from types import FrameType
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple, Unpack
 
-from folkmoot.core.client import first_call
-from folkmoot.core.client.resource import Operation, Owner
+from folkmoot.client.resource import Operation, Owner
+from folkmoot.client.session.loan import DIRECT_CALL
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import unknown_option
 from folkmoot.core.errors import UsageError
-from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.core.types import Consistency, Duration, seconds
-from folkmoot.primitives.base.options import Fence, ReadOptions, WriteOptions
+from folkmoot.primitives.base.options import Fence
 from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.primitives.watching.subscription_table import KEY
 from folkmoot.primitives.watching.watch import StateSource, Watch
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
 C = TypeVar("C")
@@ -120,7 +117,7 @@ class Proxy:
             # Built-in methods that support leases handle `lease` themselves, so reject it here.
             unknown["lease"] = lease
         if unknown:
-            raise _unknown(self, unknown, WriteOptions.__annotations__)
+            raise unknown_option(self, unknown)
         timeout_s = None if timeout is None else seconds(timeout)  # validate before sending
         if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
             return direct.write(operation, args, fence, timeout_s)  # type: ignore[no-any-return]
@@ -129,6 +126,12 @@ class Proxy:
         if self._client.transactions:
             self._client.transactions.note_write(self._resource.target, operation)
         return self._resource.send(operation, *args, fence=fence, lease=lease).wait(timeout_s)
+
+    def _is_alone(self) -> bool:
+        """Return whether the running method was called outside a transaction."""
+        if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
+            return bool(direct.is_alone)
+        return self._client.collector is None
 
     def _note_revision(self, revision: int) -> None:
         # Threads of the blocking API may update the same proxy. Calling `max` would allow a thread
@@ -159,7 +162,7 @@ class Proxy:
             A coroutine that returns the query's result and its revision.
         """
         if unknown:
-            raise _unknown(self, unknown, ReadOptions.__annotations__)
+            raise unknown_option(self, unknown)
         if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
             return direct.read(operation, args, consistency, at_least, timeout)  # type: ignore[no-any-return]
         return self._resource.query(
@@ -208,27 +211,3 @@ class Proxy:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
-
-
-def _unknown(
-    proxy: Proxy, options: Mapping[str, object], known: Mapping[str, object]
-) -> UsageError:
-    """Return the error for unknown options, naming the method that the application called."""
-    frame: Any = inspect.currentframe()
-    while not _is_public(frame):
-        frame = frame.f_back
-    method, receiver = frame.f_code, proxy
-    # A built-in method may have passed its options on, as `Tree.set` does to `Map.replace`.
-    while frame and (module := frame.f_globals.get("__name__", "")).startswith("folkmoot."):
-        has_options = {"self", "options"}.issubset(frame.f_locals)
-        if module.startswith("folkmoot.primitives.") and has_options and _is_public(frame):
-            method, receiver = frame.f_code, frame.f_locals["self"]
-        frame = frame.f_back
-    own = method.co_varnames[: method.co_argcount + method.co_kwonlyargcount]
-    where = f"{type(receiver).__name__}.{method.co_name}()"
-    return unknown_option(where, options, [*own, *known], dir(receiver))
-
-
-def _is_public(frame: FrameType) -> bool:
-    """Return whether a frame runs a public function, and not the wrapper of `checks_sizes`."""
-    return not frame.f_code.co_name.startswith("_") and frame.f_globals is not vars(first_call)

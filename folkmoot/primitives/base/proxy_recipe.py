@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.client.resource import ResourceHandle
 from folkmoot.core.client.resource_recipe import ResourceRecipe
 from folkmoot.primitives.values.encoding import ResourceCodec
 

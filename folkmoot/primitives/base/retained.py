@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
-from folkmoot.core.util.disposal import STEP_ITEMS, dispose, emptying
+from folkmoot.core.util.disposal import STEP_ITEMS, Disposable, emptying
 
 PAGE_BYTES_MAX = 256 << 10
 """The most message bytes in one page. A page includes its first message even if that is larger."""
@@ -31,7 +31,7 @@ def _page(messages: list[Message]) -> list[Message]:
     return page
 
 
-class Retained:
+class Retained(Disposable):
     """The retained messages, oldest first.
 
     - Revisions strictly increase. `floor` is below the oldest retained revision, and `head` is the
@@ -40,18 +40,12 @@ class Retained:
       half of the list, so dropping a message costs amortized O(1).
     """
 
-    __slots__ = ("_messages", "_start", "floor", "head", "size_bytes")
-
     def __init__(self) -> None:
         self._messages: list[Message] = []
         self._start = 0
         self.size_bytes = 0
         self.floor = 0
         self.head = 0
-
-    def __del__(self) -> None:
-        if len(self._messages) > STEP_ITEMS:
-            dispose(emptying(self._messages, STEP_ITEMS))
 
     def __len__(self) -> int:
         return len(self._messages) - self._start
@@ -67,9 +61,8 @@ class Retained:
     def append(self, message: Message) -> None:
         """Add the newest message."""
         assert message[0] > self.head, f"revision {message[0]} after {self.head}"
-        self._messages.append(message)
+        self._add(message)
         self.head = message[0]
-        self.size_bytes += len(message[2])
 
     def drop_oldest(self) -> int:
         """Drop the oldest message; return its revision."""
@@ -121,5 +114,10 @@ class Retained:
         assert newest < message[0] <= self.head, (
             f"revision {message[0]} is not above {newest}, or is above the head, {self.head}"
         )
+        self._add(message)
+
+    def _add(self, message: Message) -> None:
         self._messages.append(message)
         self.size_bytes += len(message[2])
+        if len(self._messages) == STEP_ITEMS:
+            self._dispose_by(emptying(self._messages, STEP_ITEMS))

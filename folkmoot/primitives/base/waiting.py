@@ -9,9 +9,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from folkmoot.client.deadline import LAST_ANSWER_S, Deadline, Retry
+from folkmoot.client.resource import Call
+from folkmoot.client.session import outcomes
+from folkmoot.client.session.outcomes import OutcomeTracker
+from folkmoot.client.session.requests import Ending, Request
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
-from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import (
     CommandError,
@@ -22,17 +25,14 @@ from folkmoot.core.errors import (
     ResourceDeleted,
 )
 from folkmoot.core.protocol.choice import next_request
-from folkmoot.core.runtime import real_time
-from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.core.session import outcomes
-from folkmoot.core.session.outcomes import OutcomeTracker
-from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachine
+from folkmoot.runtime import real_time
+from folkmoot.runtime.wakeup import Waiter
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 Answer = tuple[Any, int]
 """The result of a wait, and the revision at which its condition became true."""

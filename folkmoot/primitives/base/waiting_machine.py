@@ -21,9 +21,9 @@ from typing import Any, Generic, TypedDict, TypeVar
 
 from folkmoot.core.errors import BadCommand, LimitExceeded
 from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
-from folkmoot.transport.codec import pack
 
 WAITERS_MAX = 10_000
 """The most waiters of one resource. Further requests raise LimitExceeded. The waiters share one

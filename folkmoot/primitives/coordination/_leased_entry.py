@@ -11,16 +11,16 @@ import hashlib
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from folkmoot.core.client.deadline import Deadline, Retry
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.client.deadline import Deadline, Retry
+from folkmoot.client.resource import ResourceHandle
+from folkmoot.client.session import outcomes
+from folkmoot.client.session.outcomes import OutcomeTracker
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.errors import (
     ConditionFailed,
     FolkmootError,
     NotHeld,
 )
-from folkmoot.core.session import outcomes
-from folkmoot.core.session.outcomes import OutcomeTracker
-from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.grants.lease_undo import LeaseUndo

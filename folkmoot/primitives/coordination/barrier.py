@@ -12,8 +12,9 @@ from __future__ import annotations
 from typing import Any, Unpack
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import BarrierBroken
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
@@ -55,7 +56,8 @@ BarrierChange = Gathered | Resync[BarrierDescription]
 """An event from `Barrier.watch()`."""
 
 
-@instead({"with": "await barrier.wait()", "async with": "await barrier.wait()"})
+@answers_guesses
+@refuses_with("await barrier.wait()", and_async=True)
 class Barrier(Waiting, Watchable):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
@@ -142,3 +144,6 @@ class Barrier(Waiting, Watchable):
 
         source = BarrierMachine.describe, {"changed": gathered}, BarrierDescription.of
         return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
+
+
+publish(globals())

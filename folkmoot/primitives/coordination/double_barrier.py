@@ -19,9 +19,9 @@ from weakref import WeakKeyDictionary, ref
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.errors import NotHeld, SessionEnded
-from folkmoot.core.runtime.backend import caller
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
@@ -31,6 +31,7 @@ from folkmoot.primitives.coordination.double_barrier_machine import (
 )
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
+from folkmoot.runtime.backend import caller
 
 
 @lazy_attrs.frozen
@@ -82,7 +83,7 @@ DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
 """An event from `DoubleBarrier.watch()`."""
 
 
-@instead({"with": "async with barrier:"})
+@refuses_with("async with barrier:")
 class DoubleBarrier(Waiting, Watchable):
     """A barrier that makes a fixed number of parties start and finish together.
 
@@ -250,3 +251,6 @@ class DoubleBarrier(Waiting, Watchable):
 
 _PARTIES: WeakKeyDictionary[object, list[_Party]] = WeakKeyDictionary()
 """For each barrier handle, the parties that are inside or whose `leave()` was interrupted."""
+
+
+publish(globals())

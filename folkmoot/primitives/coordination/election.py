@@ -29,15 +29,16 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
-from folkmoot.core import lazy_attrs
-from folkmoot.core.client import call_hook
-from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
-from folkmoot.core.client.first_call import (
+from folkmoot.client import call_hook
+from folkmoot.client.deadline import NO_DEADLINE, Deadline, Retry
+from folkmoot.client.first_call import (
     checks_sizes,
     local_limit_noted,
 )
-from folkmoot.core.client.resource import Call, Operation, Undo
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.client.resource import Call, Operation, Undo
+from folkmoot.client.session.requests import EXPIRED, Ending
+from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import (
     ElectionTimeout,
     FolkmootError,
@@ -46,8 +47,7 @@ from folkmoot.core.errors import (
     NotHeld,
     UsageError,
 )
-from folkmoot.core.runtime.backend import IN_CALLBACK
-from folkmoot.core.session.requests import EXPIRED, Ending
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import held_words
 from folkmoot.primitives.base.options import OMITTED, ReadOptions, selection
@@ -75,9 +75,10 @@ from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable, check_callback
 from folkmoot.primitives.watching.watch import Resync, Watch
+from folkmoot.runtime.backend import IN_CALLBACK
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 V = TypeVar("V")
 R = TypeVar("R")
@@ -173,7 +174,18 @@ class CandidateLeft:
     revision: int
 
 
-CandidateChange = CandidateJoined[V] | CandidateLeft | Resync[tuple[Candidate[V], ...]]
+@lazy_attrs.frozen
+class CandidatePromoted:
+    """A candidate was moved to the head of the queue by `promote()` or `transfer_to()`."""
+
+    candidate: int
+    """The candidate's number."""
+    revision: int
+
+
+CandidateChange = (
+    CandidateJoined[V] | CandidateLeft | CandidatePromoted | Resync[tuple[Candidate[V], ...]]
+)
 """An event from `Election.watch_candidates()`."""
 ElectionChange = Elected[V] | Proclaimed[V] | Vacant | Resync[Leader[V] | None]
 """An event from `Election.watch()`."""
@@ -219,7 +231,7 @@ class Term(Grant, Generic[V]):
         await self.release()
 
 
-@instead({"with": "async with election.campaign() as candidate:"})
+@refuses_with("async with election.campaign() as candidate:")
 class Campaign(Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 
@@ -364,12 +376,8 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
     return call
 
 
-@instead(
-    {
-        "with": "async with election.lead() as term:",
-        "async with": "async with election.lead() as term:",
-    }
-)
+@answers_guesses
+@refuses_with("async with election.lead() as term:", and_async=True)
 class Election(Proxy, Watchable, Generic[V]):
     """Leader election among candidates in any number of processes.
 
@@ -755,8 +763,9 @@ class Election(Proxy, Watchable, Generic[V]):
             follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
-            An async context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
-            `Resync` replaces missed events; its snapshot is the result of `candidates()`.
+            An async context manager and iterator of `CandidateJoined`, `CandidateLeft` and
+            `CandidatePromoted` events. A `Resync` replaces missed events; its snapshot is the
+            result of `candidates()`.
         """
         values = self._values
 
@@ -768,6 +777,7 @@ class Election(Proxy, Watchable, Generic[V]):
                 _candidate(values, fields), revision
             ),
             "left": CandidateLeft,
+            "promoted": CandidatePromoted,
         }
         return self._watch(
             *(ElectionMachine.describe, changes, candidates),
@@ -808,3 +818,6 @@ def _leader(values: Values[V], fields: Reign) -> Leader[V]:
 def _candidate(values: Values[V], fields: Waiting) -> Candidate[V]:
     number, value, priority, since, session, client = fields
     return Candidate(number, _decode(values, value), priority, since / 1000, session, client)
+
+
+publish(globals())

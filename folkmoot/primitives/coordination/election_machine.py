@@ -13,6 +13,7 @@ Pure: no I/O, no clock, no randomness. `election.py` is the client side, and sta
     events     to a candidate's owner: see `base/grant_queue.py`
                to watchers: elected `Reign`    changed `Reign`    vacant [token, cause]
                to watchers of the key "candidates": joined `Waiting`    left candidate
+                                                    promoted candidate
 
 `candidate` is a candidate's number. `Reign` and `Waiting` are the tuples defined below.
 
@@ -31,7 +32,7 @@ from typing import Annotated, TypedDict
 
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Value
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.primitives.base.grant_machine import HeldMachine
+from folkmoot.primitives.base.grant_machine import ADJUSTMENTS_LEVEL, HeldMachine
 from folkmoot.primitives.base.grant_queue import INHERITED, Claim, GrantQueue
 from folkmoot.primitives.watching.subscription_table import Subscriptions
 
@@ -167,7 +168,7 @@ class ElectionMachine(HeldMachine):
         claim = self._waiting(candidate)
         if claim is not None:
             context.accept()
-            self._grants.promote(claim)
+            self._promote(context, claim)
         return claim is not None
 
     @command
@@ -183,7 +184,7 @@ class ElectionMachine(HeldMachine):
         if claim is None:
             return False
         context.accept()
-        self._grants.promote(claim)
+        self._promote(context, claim)
         holder = self._grants.holder
         assert holder is not None, f"candidate {candidate} waits and there is no leader"
         self._ask_to_go(context, holder, "transferred")
@@ -235,6 +236,12 @@ class ElectionMachine(HeldMachine):
             self._end(context, holder)
         else:
             self._grants.revoke(context, holder, cause)
+
+    def _promote(self, context: Context, claim: Claim) -> None:
+        self._grants.promote(claim)
+        watching = self._subscriptions.of_key(CANDIDATES)
+        if watching and context.folkmoot_level >= ADJUSTMENTS_LEVEL:
+            context.publish(watching, "promoted", claim.order)
 
     def _waiting(self, candidate: int) -> Claim | None:
         claim = self._grants.numbered(candidate)

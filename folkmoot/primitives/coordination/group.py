@@ -10,20 +10,22 @@ Guarantees:
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 from anyio.lowlevel import checkpoint
 
-from folkmoot.core import lazy_attrs
-from folkmoot.core.client.first_call import (
+from folkmoot.client.first_call import (
     checks_sizes,
     local_limit_noted,
 )
-from folkmoot.core.diagnostics.usage_hints import answers_guesses, instead
+from folkmoot.client.session.events import Event
+from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.usage_hints import refuses_with
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.coordination._assignment import Assignment
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination._leased_entry import LeaseFollower
 from folkmoot.primitives.coordination.group_machine import GroupMachine
@@ -32,7 +34,6 @@ from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
 from folkmoot.primitives.watching.watch import (
     Resync,
@@ -41,14 +42,9 @@ from folkmoot.primitives.watching.watch import (
 )
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 V = TypeVar("V")
-
-_UNINTERRUPTED_WEIGHTS = 1_000_000
-"""Up to this many pairs of key and member, `assign` does not yield, so calls return in order."""
-_STEP_WEIGHTS = 8192
-"""How many pairs a larger call weighs before it lets the event loop send heartbeats."""
 
 
 @lazy_attrs.frozen
@@ -62,7 +58,6 @@ class GroupMessage:
     revision: int
 
 
-@answers_guesses
 class Membership(EphemeralEntry[V]):
     """A membership of a group, returned by `Group.join()`."""
 
@@ -109,13 +104,7 @@ class Membership(EphemeralEntry[V]):
         return _LeaseInbox(self._resource, inbox, LeaseFollower(self._leased.lease), buffer)
 
 
-@instead(
-    {
-        "with": "async with group.join(value) as me:",
-        "async with": "async with group.join(value) as me:",
-        "for": "for name, value in (await group.members()).items():",
-    }
-)
+@refuses_with("async with group.join(value) as me:", and_async=True)
 class Group(Mapped[V], Watchable, Generic[V]):
     """Group membership with per-member values, messaging and work assignment.
 
@@ -199,21 +188,14 @@ class Group(Mapped[V], Watchable, Generic[V]):
         Returns:
             The keys of each member, by member name.
         """
-        found: dict[str, list[str]] = {name: [] for name in await self._map.keys(**options)}
-        if not found:
-            return found
-        wanted = sorted(set(keys))
-        least, rest = divmod(len(wanted), len(found))
-        is_large = len(wanted) * len(found) > _UNINTERRUPTED_WEIGHTS
-        step = max(1, _STEP_WEIGHTS // len(found))
-        for number, key in enumerate(wanted):
-            if is_large and number % step == 0:
+        assignment = Assignment(await self._names(**options), keys)
+        for _ in assignment.steps():
+            if assignment.is_large:
                 await checkpoint()
-            free = [name for name, has in found.items() if len(has) < least + (rest > 0)]
-            has = found[max(free, key=lambda name: _weight(name, key))]
-            has.append(key)
-            rest -= len(has) > least
-        return found
+        return assignment.shares
+
+    async def _names(self, **options: Unpack[ReadOptions]) -> list[str]:
+        return await self._map.keys(**options)
 
     @checks_sizes
     async def send(
@@ -235,14 +217,6 @@ class Group(Mapped[V], Watchable, Generic[V]):
         data = self._messages.encode("", value)
         return await self._write(GroupMachine.send, to, sender, data, **options)
 
-    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the `MapDescription` of the map that stores the members.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
-        return await self._map.describe(**options)
-
     def watch(
         self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[MapChange[V]]:
@@ -262,16 +236,6 @@ class Group(Mapped[V], Watchable, Generic[V]):
         return self._map.watch(initial=initial, buffer=buffer, follow=follow)
 
 
-def _weight(name: str, key: str) -> bytes:
-    """Return a member's rendezvous hash for a key.
-
-    The key goes to the member with the highest hash among those whose share is not yet full.
-    """
-    if isinstance(key, str):
-        key = str.__str__(key)  # an enum member would format as its name
-    return hashlib.blake2b(f"{name}\0{key}".encode(), digest_size=8).digest()
-
-
 class _Inbox:
     """The messages to one member, for a watch."""
 
@@ -282,7 +246,7 @@ class _Inbox:
         self._resource = resource
         self._values: Values[Any] = Values(bytes_max=lambda: 0, where=f"message to {name!r}")
 
-    def change(self, event: WatchEvent) -> GroupMessage:
+    def change(self, event: Event) -> GroupMessage:
         """Decode a `message` or `broadcast` event."""
         sender, data = event.payload[-2:]
         for_all = event.kind == "broadcast"
@@ -317,3 +281,6 @@ class _LeaseInbox(Watch[GroupMessage | Resync[None]]):
         """Close the watch without waiting, and end any iteration. Idempotent."""
         self._follower.stop()
         super().close()
+
+
+publish(globals())

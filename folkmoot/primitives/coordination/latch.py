@@ -12,8 +12,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Unpack
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import UsageError
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, check_text, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
@@ -22,7 +23,7 @@ from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
 @lazy_attrs.frozen
@@ -54,7 +55,8 @@ LatchChange = CountedDown | Resync[LatchDescription]
 """An event from `Latch.watch()`."""
 
 
-@instead({"with": "await latch.wait()", "async with": "await latch.wait()"})
+@answers_guesses
+@refuses_with("await latch.wait()", and_async=True)
 class Latch(Waiting, Watchable):
     """A countdown latch that releases its waiters when the count reaches 0.
 
@@ -166,3 +168,6 @@ class Latch(Waiting, Watchable):
 
 def _description(found: LatchState) -> LatchDescription:
     return LatchDescription(found["count"], found["done"], *Waits.all(found))
+
+
+publish(globals())

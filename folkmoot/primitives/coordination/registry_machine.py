@@ -4,7 +4,7 @@ Pure: no I/O, no clock, no randomness. `registry.py` is the client side.
 
     state      the group's members, and a fingerprint of each service's instances
     commands   see `group_machine.py`
-    queries    the map's queries, fingerprint(service) and folkmoot_owners(keys)
+    queries    the map's queries, fingerprint(service), folkmoot_owners(keys), folkmoot_services()
     events     see `group_machine.py`
 
 Invariant: the fingerprints depend only on the current entries, so a restore rebuilds them.
@@ -16,7 +16,10 @@ from collections.abc import Mapping
 
 from folkmoot.core.state.machine import Context, QueryContext, RestoreContext, query
 from folkmoot.primitives.coordination.group_machine import GroupMachine
-from folkmoot.primitives.maps.map_machine import Wanted
+from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, Wanted
+
+SERVICES_LEVEL = 9
+"""The feature level from which every server has the query `folkmoot_services`."""
 
 
 class RegistryMachine(GroupMachine):
@@ -47,6 +50,14 @@ class RegistryMachine(GroupMachine):
         """Return the session or lease that owns each key, and its client's name."""
         owners = (self._owners.get(key, 0) for key in keys)
         return [(owner, context.client_name(owner) if owner else "") for owner in owners]
+
+    @query
+    def folkmoot_services(self, context: QueryContext) -> list[str] | None:
+        """Return the sorted names of the services, or None if they do not fit into one page."""
+        services = self._fingerprints.keys()
+        if len(services) > PAGE_KEYS_MAX or sum(map(len, services)) > PAGE_BYTES_MAX:
+            return None
+        return sorted(services - {""})
 
     def _put(
         self, context: Context, key: str, value: bytes, before: bytes | None, ordinal: int = 0

@@ -18,11 +18,12 @@ from __future__ import annotations
 from typing import Any, Unpack
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.settings import read_settings, reset_settings, write_settings
+from folkmoot.primitives.base.settings import Configurable, read_settings, write_settings
 from folkmoot.primitives.base.waiting import Waiting
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
 from folkmoot.primitives.watching.callbacks import Watchable
@@ -75,8 +76,8 @@ CounterChange = Counted | Resync[int]
 """An event from `Counter.watch()`."""
 
 
-@instead({"+=": "await counter.add(1)", "-=": "await counter.add(-1)"})
-class Counter(Waiting, Watchable):
+@answers_guesses
+class Counter(Waiting, Configurable, Watchable):
     """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`.
 
     A bounded or configured counter exists until it is deleted. Any other is removed when it is 0
@@ -261,14 +262,6 @@ class Counter(Waiting, Watchable):
         changes = {"low": None, "high": None, **self.configuration(bounds)}
         await write_settings(self._resource, changes, timeout)
 
-    async def reset_settings(self, *, timeout: Duration | None = None) -> None:
-        """Undo `configure()`, so that the arguments of each caller apply again.
-
-        Args:
-            timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
-        """
-        await reset_settings(self._resource, timeout)
-
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
         """Return the current `bounds`, as keyword arguments for `configure()`.
 
@@ -303,3 +296,6 @@ class Counter(Waiting, Watchable):
             watchers=found["watchers"],
             watched_by=tuple((session, name) for session, name in found["watched_by"]),
         )
+
+
+publish(globals())

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 import anyio
 
-from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.client.deadline import Deadline
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.client_frames import REQUIRE
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
@@ -24,10 +24,9 @@ from folkmoot.primitives.data.counter import Counter
 from folkmoot.primitives.data.id_generator_machine import BLOCK_MAX
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
-@instead({"with": "await ids.next()", "for": "await ids.next()"})
 class IdGenerator(Proxy):
     """A generator of integer IDs that are unique across all clients.
 
@@ -114,3 +113,6 @@ class IdGenerator(Proxy):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         return await self._counter.describe(**options)
+
+
+publish(globals())

@@ -12,12 +12,13 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
-from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.client.first_call import (
+from folkmoot.client.deadline import Deadline
+from folkmoot.client.first_call import (
     checks_sizes,
 )
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
@@ -28,7 +29,7 @@ from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 V = TypeVar("V")
 
@@ -72,17 +73,7 @@ ListChange = Inserted[V] | Replaced[V] | Removed[V] | Resync[list[V]]
 """An event from `List.watch()`."""
 
 
-@instead(
-    {
-        "x[key]": "await items.get(position)",
-        "x[key] =": "await items.set(position, value)",
-        "del x[key]": "await items.pop(position)",
-        "in": "await items.index(value) is not None",
-        "for": "for item in await items.all():",
-        "async for": "async with items.watch() as changes:",
-        "len": "await items.size()",
-    }
-)
+@answers_guesses
 class List(Proxy, Watchable, Generic[V]):
     """A small distributed list of up to 10,000 values and 1 MiB.
 
@@ -221,11 +212,12 @@ class List(Proxy, Watchable, Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         at = integer(at, "at")
-        if at < 0:
-            (found, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
-            return self._values.decode("", found[at]) if -at <= len(found) else None
-        (values, _), _ = await self._read(ListMachine.slice, at, at + 1, **options)
-        return self._values.decode("", values[0]) if values else None
+        stop = at + 1 if at >= 0 else sys.maxsize
+        (found, length), _ = await self._read(ListMachine.slice, at, stop, **options)
+        if not -length <= at < length:
+            return None
+        # For a negative index, a server of release 0.9 returns the whole list.
+        return self._values.decode("", found[at if len(found) == length else 0])
 
     async def all(self, **options: Unpack[ReadOptions]) -> list[V]:
         """Return all values as of a single revision.
@@ -328,3 +320,6 @@ class List(Proxy, Watchable, Generic[V]):
 
         source = ListMachine.slice, changes, everything, 0, sys.maxsize
         return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
+
+
+publish(globals())

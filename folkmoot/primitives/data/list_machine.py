@@ -100,8 +100,13 @@ class ListMachine(WatchedMachine):
 
     @query
     def slice(self, context: QueryContext, start: int, stop: int) -> tuple[list[bytes], int]:
-        """Return (values from `start` to `stop`, the length)."""
-        return self._values[max(0, start) : max(0, stop)], len(self._values)
+        """Return (values from `start` to `stop`, the length).
+
+        A negative `start` counts from the end, and selects at most one value.
+        """
+        if start < 0:
+            return self._values[start : start + 1 or None], len(self._values)
+        return self._values[start : max(0, stop)], len(self._values)
 
     @query
     def index(self, context: QueryContext, value: bytes) -> int | None:

@@ -6,10 +6,11 @@ The elements are the keys of a map, so the guarantees in `maps/map.py` apply to 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Unpack
 
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import UsageError
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import OMITTED, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
@@ -21,17 +22,10 @@ from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Watch
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
-@instead(
-    {
-        "in": "await s.contains(element)",
-        "for": "for element in await s.elements():",
-        "async for": "async with s.watch() as changes:",
-        "len": "await s.size()",
-    }
-)
+@answers_guesses
 class Set(Mapped[bytes], Watchable):
     """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`.
 
@@ -168,14 +162,6 @@ class Set(Mapped[bytes], Watchable):
         """
         return await self._map.keys(prefix=prefix, start=start, stop=stop, limit=limit, **options)
 
-    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the `MapDescription` of the underlying map.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
-        return await self._map.describe(**options)
-
     def watch(
         self,
         *,
@@ -220,3 +206,6 @@ class Set(Mapped[bytes], Watchable):
             A read-only view to use in an `async with` block.
         """
         return SetView(self.watch(prefix=prefix, follow=follow), max_bytes, timeout)
+
+
+publish(globals())

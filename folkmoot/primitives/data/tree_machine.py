@@ -40,11 +40,6 @@ LOOKED_MAX = 10_000
 
 The count includes keys that yield no name, such as the descendants of a missing node.
 """
-NO_PARENT_ENDING = " first"
-"""The end of the error message by which the proxy recognizes that `grow` found no parent.
-
-The proxy checks the end because a path, which messages quote, could imitate any other part.
-"""
 
 
 class TreeMachine(MapMachine):
@@ -72,7 +67,7 @@ class TreeMachine(MapMachine):
         """
         parent = path.rpartition("/")[0]
         if parent and parent not in self._values:
-            raise ConditionFailed(f"{path!r} has no parent: make {parent!r}{NO_PARENT_ENDING}")
+            raise ConditionFailed(f"{path!r} has no parent: make {parent!r} first")
         if parent in self._owners:
             raise ConditionFailed(f"{parent!r} goes with a session, so it can have no children")
         if path in self._values:

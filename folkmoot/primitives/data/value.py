@@ -6,9 +6,10 @@ The value is stored in a map under the key "", so the guarantees in `maps/map.py
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, Unpack
+from typing import Generic, TypeVar, Unpack
 
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import answers_guesses
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
@@ -23,7 +24,7 @@ from folkmoot.primitives.watching.watch import Watch
 V = TypeVar("V")
 
 
-@instead({"with": "await value.get()"})
+@answers_guesses
 class Value(Mapped[V], Watchable, Generic[V]):
     """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
@@ -209,14 +210,6 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.wait_for("", equals=equals, timeout=timeout)
 
-    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the `MapDescription` of the underlying map.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
-        return await self._map.describe(**options)
-
     def watch(
         self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[MapChange[V]]:
@@ -250,3 +243,6 @@ class Value(Mapped[V], Watchable, Generic[V]):
             A read-only view to use in an `async with` block.
         """
         return ValueView(self.watch(follow=follow), max_bytes, timeout)
+
+
+publish(globals())

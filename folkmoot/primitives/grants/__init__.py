@@ -12,5 +12,7 @@ expire the grant. Read the modules in the order in which a claim passes through 
 6. `drain.py`: a close, exit or hand-over stops the guarded code and waits for it.
 
 `lease.py`, `lease_state.py`, `lease_claim.py` and `lease_undo.py` extend this to grants that
-outlive a session. Their rules are in `core/session/lease_states.py`.
+outlive a session. Their rules are in `client/session/lease_states.py`.
+
+Within `primitives`, this package may import `base`, `watching` and `values`.
 """

@@ -10,9 +10,9 @@ from __future__ import annotations
 import gc
 import math
 
-from folkmoot.core.runtime import real_time
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.guard import BlockGuard
+from folkmoot.runtime import real_time
 
 COLLECT_AFTER_S = 2.0
 """Seconds from the end of the task until the collection, in which its error is usually dropped."""

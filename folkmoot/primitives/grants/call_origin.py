@@ -14,8 +14,8 @@ from weakref import ref
 
 from folkmoot.core.diagnostics.usage_hints import mark_as_async
 from folkmoot.core.errors import UsageError
-from folkmoot.core.runtime.backend import running_task
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.runtime.backend import running_task
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 

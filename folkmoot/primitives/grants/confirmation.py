@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from folkmoot.core.client.resource import ResourceHandle, Undo
+from folkmoot.client.resource import ResourceHandle, Undo
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.errors import Fenced, FolkmootError, OutcomeUnknown, SessionEnded
 from folkmoot.core.protocol.lease_scope import LeaseScope
-from folkmoot.core.session.requests import Ending
 
 
 class WaitDropped(Exception):

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from folkmoot.core.client.resource import Undo
+from folkmoot.client.resource import Undo
 from folkmoot.core.errors import Deadlock
-from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.state.sessions.deadlock import NAMED_MAX
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.runtime.wakeup import Waiter
 
 
 async def wait_reported(claims: Sequence[Claim]) -> None:

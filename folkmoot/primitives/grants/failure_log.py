@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from folkmoot.core.client.driver import SessionDriver
+from folkmoot.client.driver import SessionDriver
 
 _IS_LOGGED = "_folkmoot_is_logged"
 

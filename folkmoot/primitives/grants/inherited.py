@@ -5,7 +5,7 @@ Such a command renews its grant until this process has ended, so waiting for it 
 
 from __future__ import annotations
 
-from folkmoot.core.client.inherited_grants import inherited_grants
+from folkmoot.client.inherited_grants import inherited_grants
 from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.primitives.grants.claim import Claim
 

@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from folkmoot.core.client.resource import ResourceHandle, Undo
+from folkmoot.client.resource import ResourceHandle, Undo
+from folkmoot.client.session.outcomes import OutcomeRule, OutcomeTracker
+from folkmoot.client.session.pipeline import Command, SentOperation
 from folkmoot.core.errors import OutcomeUnknown, SessionEnded
 from folkmoot.core.protocol.lease_scope import LeaseScope
-from folkmoot.core.session.outcomes import OutcomeRule, OutcomeTracker
-from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.core.types import Duration
 
 LeaseCommand = tuple[str, tuple[object, ...], LeaseScope]

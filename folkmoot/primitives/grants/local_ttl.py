@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from folkmoot.core.client.driver import SessionDriver
+from folkmoot.client.driver import SessionDriver
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import time_to_live
 

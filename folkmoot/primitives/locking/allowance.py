@@ -7,6 +7,7 @@ import math
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.public_names import publish
 
 
 @lazy_attrs.define
@@ -37,3 +38,6 @@ class Allowance:
             "RateLimit-Remaining": str(self.remaining),
             "RateLimit-Reset": str(math.ceil(self.reset_after)),
         }
+
+
+publish(globals())

@@ -12,15 +12,15 @@ Guarantees:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from folkmoot.core.client.command_collector import CommandCollector
-from folkmoot.core.client.deadline import Deadline
-from folkmoot.core.client.resource import NO_TIMEOUT
-from folkmoot.core.diagnostics.usage_hints import NeedsEntering, counts_as_use, instead
+from folkmoot.client.command_collector import CommandCollector
+from folkmoot.client.deadline import Deadline
+from folkmoot.client.resource import NO_TIMEOUT, Call
+from folkmoot.core.diagnostics.usage_hints import NeedsEntering, counts_as_use, refuses_with
 from folkmoot.core.errors import (
     Deadlock,
     FolkmootError,
@@ -30,7 +30,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.client_frames import TOGETHER_MAX
-from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import time_to_live
 from folkmoot.primitives.base.timeouts import share_earlier
@@ -46,6 +46,7 @@ from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.grants.lease_claim import LeaseClaim, prepare_lease, request_for
 from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.runtime.wakeup import Waiter
 
 if TYPE_CHECKING:
     from folkmoot.primitives.locking.lock import Lock
@@ -71,7 +72,7 @@ class Grants(dict[str, G]):
         return all(grant.held for grant in self.values())
 
 
-@instead({"with": "async with cluster.locks(...):"})
+@refuses_with("async with cluster.locks(...):")
 class Locks(NeedsEntering):
     """Several locks acquired together: `async with cluster.locks("a", "b") as held`."""
 
@@ -105,14 +106,19 @@ class Locks(NeedsEntering):
             LockTimeout: The timeout expired. None of the locks is held.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
-        client = self._client
-        await client.stay()
-        left = Deadline(self._timeout)
+        await self._client.stay()
+        return await self._repeat(self._obtain)
+
+    async def _repeat(
+        self, attempt: Callable[[float | None], Awaitable[Grants[Grant]]]
+    ) -> Grants[Grant]:
+        """Await `attempt(timeout)`, and then request the locks again for as long as necessary."""
+        client, left = self._client, Deadline(self._timeout)
         while True:
             try:
-                return await self._obtain(left.seconds())
+                return await attempt(left.seconds())
             except WaitDropped:
-                continue  # all claims were released, so request them together again
+                pass  # all claims were released, so request them together again
             except Deadlock:
                 # A hand-over from another process can give this client some of the locks ahead of
                 # earlier waiters, which breaks the common queue order. All claims are released by
@@ -123,6 +129,7 @@ class Locks(NeedsEntering):
             except (GrantLost, OperationTimeout):
                 await client.decided()  # let any close or hand-over in progress finish first
                 raise
+            attempt = self._obtain
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
         locks, request = self._locks.values(), self._request
@@ -135,16 +142,29 @@ class Locks(NeedsEntering):
         return await self._claim(claims, timeout_s)
 
     async def _claim(self, claims: Sequence[Claim], timeout_s: float | None) -> Grants[Grant]:
-        waits: dict[str, Acquisition] = {}
-        try:
-            for name, claim in zip(self._locks, claims, strict=True):
+        waits: list[Acquisition] = []
+
+        async def request() -> None:
+            for claim in claims:
                 wait = Acquisition(claim, timeout_s)
                 wait.begin()
-                waits[name] = wait
-            share_earlier([wait.claim.timed for wait in waits.values() if wait.claim.timed])
-            await self._request_all([*waits.values()])
+                waits.append(wait)
+            share_earlier([claim.timed for claim in claims if claim.timed])
+            await self._request_all(waits)
+
+        return await self._await(claims, waits, request)
+
+    async def _await(
+        self,
+        claims: Sequence[Claim],
+        waits: Sequence[Acquisition],
+        wait_for_all: Callable[[], Awaitable[None]],
+    ) -> Grants[Grant]:
+        """Return the grants after `wait_for_all()`. If that fails, give up the waits."""
+        try:
+            await wait_for_all()
         except BaseException as error:
-            for wait in waits.values():
+            for wait in waits:
                 wait.give_up()
             if isinstance(error, FolkmootError):
                 for claim in claims:
@@ -153,7 +173,7 @@ class Locks(NeedsEntering):
         finally:
             for claim in claims:
                 claim.group = ()  # a reference cycle would keep their resources open
-        return Grants((name, Grant(wait.claim)) for name, wait in waits.items())
+        return Grants(zip(self._locks, map(Grant, claims), strict=True))
 
     async def _request_all(self, waits: Sequence[Acquisition]) -> None:
         """Wait for all claims. A lease's are requested again together, without being withdrawn."""
@@ -191,7 +211,7 @@ class Locks(NeedsEntering):
         return f"<locks {', '.join(map(repr, self._locks))}>"
 
 
-class _AllGranted(Waiter[None]):
+class AllGranted(Waiter[None]):
     """A waiter that several claims share. It completes when all are granted or one fails."""
 
     __slots__ = ("_missing",)
@@ -215,21 +235,37 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
     If this raises, the caller must abandon the claims.
     """
     claims = [wait.claim for wait in waits]
-    granted, client = _AllGranted(claims), claims[0].client
+    granted, client = AllGranted(claims), claims[0].client
     with CommandCollector(client) as acquire:
         for wait in waits:
             args = wait.claim.key, wait.timeout_ms, *((0, label) if label else ())
             resource, scope = wait.claim.resource, wait.claim.opening_scope
             wait.sent(resource.send(LockMachine.acquire.__name__, *args, fence=scope))
+    await until_held(waits, acquire.calls, granted, acquire.refused, ttl_ms)
+
+
+async def until_held(
+    waits: Sequence[Acquisition],
+    calls: Sequence[Call[Any]],
+    granted: AllGranted,
+    outcome: Callable[[float], Awaitable[int | None]],
+    ttl_ms: int,
+) -> None:
+    """Wait for locks that were requested in one transaction.
+
+    `outcome(timeout)` returns the position of the request that was refused, if any.
+    """
+    claims = [wait.claim for wait in waits]
+    client = claims[0].client
     try:
-        refused = await acquire.refused(waits[0].limit_s or NO_TIMEOUT)
+        refused = await outcome(waits[0].limit_s or NO_TIMEOUT)
     except UNANSWERED as error:
         raise await waits[0].why_not(error) from error
     if refused is not None:
         with suppress(NotDone):  # NotDone only means that the lock was not free
             await waits[refused].finish()
         waits[refused].answered(0)
-    for wait, call in zip(waits, acquire.calls, strict=True):
+    for wait, call in zip(waits, calls, strict=True):
         wait.answered(await call.wait(NO_TIMEOUT))
     await (granted.wait() if granted.done else until_granted(claims))
     # Start the TTLs only now, so that the first lock cannot expire during the wait for the last.
@@ -244,3 +280,6 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
             claim.start_ttl(ttl_ms)
     for claim in claims:
         claim.check()
+
+
+publish(globals())

@@ -26,7 +26,7 @@ from typing import Annotated, Any, ClassVar
 from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, command, frees, operates
-from folkmoot.primitives.base.grant_machine import Label, SharedMachine
+from folkmoot.primitives.base.grant_machine import RESIZED, Label, SharedMachine
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 
@@ -127,6 +127,8 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         before, had_others = grants.size, bool(grants.with_setting)
         grants.drop_settings(context)
         grants.size = permits
+        if permits != before:
+            self.folkmoot_tell_adjustment(context, RESIZED, permits)
         if permits < before or had_others:
             wanting = [claim for claim in grants.queue() if claim.part > permits]
             context.worked(grants.queued)
@@ -138,7 +140,18 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
         """Change the size for later requests."""
         if config["permits"] != self._grants.size:
             self._grants.keep_setting(self._grants.size)
+            self.folkmoot_tell_adjustment(context, RESIZED, config["permits"])
         self._permits = self._grants.size = config["permits"]
+
+    def folkmoot_adopted(self, context: Context) -> None:
+        """Report the size to the watchers that came first, which saw the default."""
+        if self._grants.size != 1:
+            self.folkmoot_tell_adjustment(context, RESIZED, self._grants.size)
+
+    @property
+    def folkmoot_waiter_count(self) -> int:
+        """The number of queued requests."""
+        return self._grants.queued
 
     def is_empty(self) -> bool:
         """Return whether the semaphore has no claims, and was neither resized nor reconfigured."""

@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from folkmoot.client.session.events import Event
 from folkmoot.core.errors import LimitExceeded
 from folkmoot.primitives.maps.map_listing import (
     Found,
@@ -22,12 +23,11 @@ from folkmoot.primitives.maps.map_listing import (
 )
 from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, MapMachine
 from folkmoot.primitives.maps.map_types import Range
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.watch import WatchBacklog
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 Row = tuple[bytes, int, int | None]
 """An encoded value, its version, and its remaining TTL in milliseconds (None if it has none)."""
@@ -72,7 +72,7 @@ class EntryListing(Listing):
                 rows[key] = rows[key][0], rows[key][1], ttl
 
 
-def _row_of(event: WatchEvent) -> Row:
+def _row_of(event: Event) -> Row:
     return new_value(event), event.index, _UNKNOWN_TTL
 
 

@@ -6,7 +6,9 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.client.deadline import Deadline, Retry
+from folkmoot.client.session import outcomes
+from folkmoot.client.session.outcomes import OutcomeTracker
 from folkmoot.core.errors import (
     ComputeFailed,
     FolkmootError,
@@ -14,14 +16,12 @@ from folkmoot.core.errors import (
     SessionExpired,
     UsageError,
 )
-from folkmoot.core.runtime.backend import caller
-from folkmoot.core.session import outcomes
-from folkmoot.core.session.outcomes import OutcomeTracker
 from folkmoot.primitives.base.waiting import Wait
 from folkmoot.primitives.maps.computing_machine import FAILURE_BYTES_MAX, ComputingMachine
+from folkmoot.runtime.backend import caller
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 _computing: set[tuple[object, str, object]] = set()
 """The resource, key and caller of each function that is running in this process."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
-from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
+from folkmoot.client.deadline import LAST_ANSWER_S, Deadline
+from folkmoot.client.session.events import Event
 from folkmoot.core.types import Duration
 from folkmoot.primitives.maps.map_listing import EVENTS, read_after
 from folkmoot.primitives.maps.map_machine import MapMachine
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
 from folkmoot.primitives.watching.watch import Watch, WatchBacklog
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 Accepts = Callable[[bytes], Awaitable[bool]]
 """Decides whether a stored value is the one that the caller wants."""
@@ -36,7 +36,7 @@ class _KeySource:
         self._resource = resource
         self._key = key
 
-    def change(self, event: WatchEvent) -> _State:
+    def change(self, event: Event) -> _State:
         if event.kind != "set":
             return None, 0
         _, value, *until, _ = event.payload

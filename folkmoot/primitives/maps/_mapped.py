@@ -5,14 +5,15 @@ Each subclass decides what the keys mean. The guarantees in `map.py` apply to ea
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
+from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.values.encoding import Codec, CodecName
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 V = TypeVar("V")
 
@@ -34,3 +35,11 @@ class Mapped(Proxy, Generic[V]):
     def revision(self) -> int:
         """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return max(self._revision, self._map.revision)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)

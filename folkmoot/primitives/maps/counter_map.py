@@ -9,21 +9,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Unpack
 
-from folkmoot.core.client.first_call import (
+from folkmoot.client.first_call import (
     checks_sizes,
 )
-from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import Timestamp, WriteOptions, time_to_live
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
 from folkmoot.primitives.maps.map import Map
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
-@instead({"with": "await counts.add(key)", "+=": "await counts.add(key)"})
 class CounterMap(Map[int]):
     """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
 
@@ -51,7 +50,7 @@ class CounterMap(Map[int]):
             ttl: Seconds until the counter expires, if this call creates it. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             ensure_expiry: Also apply `ttl` or `expires_at` to an existing counter that has no
-                expiry, such as one that `set()` has reset. Needs feature level 7.
+                expiry, such as one that `set()` has reset.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -77,3 +76,6 @@ class CounterMap(Map[int]):
         value, revision = await call
         self._note_revision(revision)
         return value
+
+
+publish(globals())

@@ -16,7 +16,7 @@ from folkmoot.primitives.maps.map_types import Range
 from folkmoot.primitives.watching.watch import Watch, WatchBacklog
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 
 async def list_entries(resource: ResourceHandle, timeout_s: float) -> list[RawEntry]:

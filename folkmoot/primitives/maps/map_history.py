@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from folkmoot.core.protocol.codec import pack_checked, unpack
 from folkmoot.primitives.base.retained import Retained
-from folkmoot.transport.codec import pack_checked, unpack
 
 COUNT_MAX = 1_000_000
 BYTES_DEFAULT, BYTES_MAX = 16 << 20, 64 << 20

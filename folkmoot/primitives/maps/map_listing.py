@@ -21,18 +21,18 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar, TypeVarTuple
 
-from folkmoot.core.client.deadline import QuotaRetry
+from folkmoot.client.deadline import QuotaRetry
+from folkmoot.client.session.events import Event
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, MapMachine
 from folkmoot.primitives.maps.map_types import Range
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.subscription_table import EVERYTHING
 from folkmoot.primitives.watching.watch import WatchBacklog
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
-    from folkmoot.core.client.resource import Operation
+    from folkmoot.client.client import ResourceHandle
+    from folkmoot.client.resource import Operation
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -55,7 +55,7 @@ class Listing:
     This is the only filter that the leader still accepts when disk space is low.
     """
 
-    def change(self, event: WatchEvent) -> NoReturn:
+    def change(self, event: Event) -> NoReturn:
         """Never called: a listing is over once the state has been read."""
         raise NotImplementedError(f"a listing was asked what {event} means")
 
@@ -179,7 +179,7 @@ async def read_range(
 
 async def read_pages(
     read_page: Callable[[str, int], Awaitable[Page[T]]],
-    item_of: Callable[[WatchEvent], T],
+    item_of: Callable[[Event], T],
     selected: Range | Set[str],
     since: int,
     backlog: WatchBacklog,
@@ -227,7 +227,7 @@ def next_start(keys: list[str], more: bool) -> str | None:
     return keys[-1] + "\0" if more else None
 
 
-def new_value(event: WatchEvent) -> bytes:
+def new_value(event: Event) -> bytes:
     """Return the value of a "set" event."""
     value: bytes = event.payload[1]
     return value

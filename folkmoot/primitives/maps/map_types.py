@@ -13,6 +13,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.limit_advice import size_allowed
 from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.core.public_names import publish
 from folkmoot.primitives.watching.subscription_table import KEY, PREFIX, PREFIX_LENGTH_MAX, Filter
 
 V = TypeVar("V")
@@ -135,3 +136,6 @@ def check_key(key: object, bytes_max: int, where: str) -> None:
             f"{where}: key {key[:20]!r}... has {size_bytes} bytes; "
             + size_allowed("key_bytes_max", bytes_max)
         )
+
+
+publish(globals())

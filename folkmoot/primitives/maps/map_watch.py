@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
 
+from folkmoot.client.session.events import Event
 from folkmoot.core.errors import TooLarge
 from folkmoot.primitives.maps.map_listing import EVENTS, read_range
 from folkmoot.primitives.maps.map_types import Changed, Deleted, Range
 from folkmoot.primitives.values.encoding import Values
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import PREFIX, PREFIX_LENGTH_MAX
 from folkmoot.primitives.watching.watch import Resync, WatchBacklog
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 V = TypeVar("V")
 MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
@@ -60,7 +60,7 @@ class MapSource(Generic[V]):
         self.where = where
         self.values = values
 
-    def change(self, event: WatchEvent) -> MapChange[V]:
+    def change(self, event: Event) -> MapChange[V]:
         """Decode an event into `Changed` or `Deleted`, or an empty `Resync` for "cleared"."""
         values = self.values
         if event.kind == "set":

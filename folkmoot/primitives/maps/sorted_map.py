@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar, Unpack
 
-from folkmoot.core.client.first_call import (
+from folkmoot.client.first_call import (
     checks_sizes,
 )
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.public_names import publish
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
@@ -21,7 +21,6 @@ from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
 V = TypeVar("V")
 
 
-@instead({"with": "await m.get(key)"})
 class SortedMap(Map[V], Generic[V]):
     """A `Map` with lookups by key order.
 
@@ -132,5 +131,8 @@ class SortedMap(Map[V], Generic[V]):
         self, *, last: bool, **options: Unpack[WriteOptions]
     ) -> tuple[str, V] | None:
         revision, key, data = await self._write(SortedMapMachine.pop_end, last, **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return None if key is None or data is None else (key, self._values.decode(key, data))
+
+
+publish(globals())

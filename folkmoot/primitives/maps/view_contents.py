@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.public_names import publish
 from folkmoot.core.util.immutability import is_flat, is_immutable
 from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.values.encoding import DecodeError, Values
@@ -215,3 +216,6 @@ class ValueContents(Contents, Generic[V]):
 
     def __bool__(self) -> bool:
         raise TypeError("a view of a value has no truth value: test view.get() instead")
+
+
+publish(globals())

@@ -11,24 +11,24 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
 
-from folkmoot.core.cancellation.shelter import protect_task
-from folkmoot.core.client.background import report_end, starting
-from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.client.background import report_end, starting
+from folkmoot.client.deadline import Deadline, Retry
+from folkmoot.client.session.events import Event
 from folkmoot.core.errors import ClosedError, FolkmootError, LimitExceeded, UsageError
-from folkmoot.core.runtime import real_time
 from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import next_item, opening_of
-from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.reader import CLOSED, LIVE, Input
 from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
+from folkmoot.runtime import real_time
+from folkmoot.runtime.cancellation.shelter import protect_task
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 _ENTRY_BYTES = 250
 """The approximate memory that a view uses for each key, apart from the key and encoded value."""
@@ -60,7 +60,7 @@ class _Copy:
     def has_new_codec(self) -> bool:
         return self._codec != self._source.values.name
 
-    def change(self, event: WatchEvent) -> NoReturn:
+    def change(self, event: Event) -> NoReturn:
         raise NotImplementedError(f"a view applies batches, not the single event {event}")
 
     async def present(self, since: int, backlog: WatchBacklog) -> State:
@@ -77,7 +77,7 @@ class _Copy:
         self._check(self._bytes)
         return State(self._items, found.revision)
 
-    async def apply(self, events: list[WatchEvent], revision: int) -> State:
+    async def apply(self, events: list[Event], revision: int) -> State:
         if self.has_new_codec:
             stored = self._data
             self.clear()
@@ -106,7 +106,7 @@ class _Copy:
         await each(parts, add_data)
         await each(loaded, add_items)
 
-    def _apply_all(self, events: list[WatchEvent]) -> None:
+    def _apply_all(self, events: list[Event]) -> None:
         for event in events:
             if event.kind == "cleared":
                 self.clear()
@@ -147,7 +147,7 @@ class StateWatch(ReplayWatch[State]):
         self,
         like: Watch[Any],
         source: Source[State],
-        apply: Callable[[list[WatchEvent], int], Awaitable[State]],
+        apply: Callable[[list[Event], int], Awaitable[State]],
     ) -> None:
         """Create a watch with the same resource and `follow` option as the watch `like`."""
         super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001

@@ -6,7 +6,8 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Self, TypeVar
 
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import refuses_with
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
 from folkmoot.primitives.maps.view_contents import Contents, MapContents, SetContents, ValueContents
 from folkmoot.primitives.maps.view_follower import Follower
@@ -17,7 +18,7 @@ V = TypeVar("V")
 VIEW_BYTES = 64 << 20
 
 
-@instead({"with": "async with resource.cached() as view:"})
+@refuses_with("async with resource.cached() as view:")
 class View(Contents):
     """A local copy that follows the cluster. Await it or enter it with `async with` to load it."""
 
@@ -92,3 +93,6 @@ class SetView(View, SetContents):
 
 class ValueView(View, ValueContents[V]):
     """A live, read-only value. Any thread can read it, without I/O."""
+
+
+publish(globals())

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, MutableMapping
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.util.disposal import dispose
+from folkmoot.core.util.disposal import Disposable
 from folkmoot.core.util.sharded_dict import sharded, unordered_items
 from folkmoot.core.util.sorted_keys import SortedKeys
 
@@ -61,7 +61,7 @@ class Item:
         return -self.priority, self.order, self.id
 
 
-class QueueOrder:
+class QueueOrder(Disposable):
     """Tracks which items are ready for delivery, and in which order.
 
     An item is free if it is not delayed, running or dead-lettered.
@@ -85,14 +85,11 @@ class QueueOrder:
         self.ready_count = 0
         """The size of `_ready`."""
 
-    def __del__(self) -> None:
-        if self._behind:
-            dispose(_unlinking(self._oldest))
-
     def shard(self) -> None:
         """Split the per-key tables into shards, so that resizing one cannot stall the server."""
         self._oldest, self._youngest = sharded(self._oldest), sharded(self._youngest)
         self._behind = sharded(self._behind)
+        self._dispose_by(_unlinking(self._oldest))
 
     def free_since(self) -> int | None:
         """Return the earliest due time of the items that await delivery, or None if none does."""
@@ -165,6 +162,8 @@ class QueueOrder:
             return
         older, newer = self._youngest.get(key), None
         if older is not None:
+            if not self._behind:
+                self._dispose_by(_unlinking(self._oldest))
             self._behind[key] = self._behind.get(key, 0) + 1
         # Items arrive out of order only while a snapshot is being restored.
         while older is not None and older.order > item.order:

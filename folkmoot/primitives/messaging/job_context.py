@@ -10,7 +10,7 @@ import types
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
-from folkmoot.core.client import call_hook
+from folkmoot.client import call_hook
 from folkmoot.primitives.grants.abandoned import abandon_inside
 from folkmoot.primitives.grants.guarded_grant import G, call_with, claim_of
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Generic, TypedDict, TypeVar
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.public_names import publish
 
 V = TypeVar("V")
 RunningRow = tuple[int, int, bytes, int, str, int, str, int | None, int]
@@ -157,3 +158,6 @@ def in_seconds(age_ms: int | None) -> float | None:
 
 def _jobs(count: int) -> str:
     return "1 job" if count == 1 else f"{count:,} jobs"
+
+
+publish(globals())

@@ -14,7 +14,7 @@ from folkmoot.primitives.messaging.queue_machine import CONTROLS_LEVEL
 from folkmoot.primitives.messaging.schedule_machine import REQUESTED, ScheduleMachine
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.resource import ResourceHandle
+    from folkmoot.client.resource import ResourceHandle
 
 
 class Occurrences(Protocol):
@@ -115,11 +115,17 @@ class Enrolment:
         # Record the session first, because an event can arrive before this task has the result.
         self._session, is_settled = self._client.session_id, False
         try:
-            answer = await self._resource.command(
+            since_ms, fired_ms, is_requested, rival = await self._resource.command(
                 ScheduleMachine.folkmoot_enrol, timing, round(now * 1000)
             )
-            is_settled = not answer[2]  # after a request, ask again once it has been dealt with
-            return answer
+            is_settled = not is_requested  # after a request, ask again once it has been dealt with
         finally:
             if not is_settled:
                 self._session = 0
+        if rival:
+            self._client.warn(
+                f"another client, such as session {rival}, runs schedule {self._resource.name!r} "
+                f"with a different timing than {self._when}, so the job runs at the times of both. "
+                "Unless a deployment is changing the timing, give each job its own schedule name"
+            )
+        return since_ms, fired_ms, is_requested

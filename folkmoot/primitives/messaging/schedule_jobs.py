@@ -1,7 +1,8 @@
 """Refuses to run different jobs under one schedule name in one client.
 
 They would compete for each occurrence as two processes do, so each would silently miss runs.
-Different processes are not compared, because a deployment may change a job's function or timing.
+Another process is not refused, because a deployment may change a job's function or timing. Its
+enrolment reports a different timing instead.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.resource import ResourceHandle
+    from folkmoot.client.resource import ResourceHandle
 
 _JOBS: WeakKeyDictionary[ResourceHandle, WeakSet[ScheduledJob]] = WeakKeyDictionary()
 

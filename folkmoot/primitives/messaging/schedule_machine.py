@@ -52,9 +52,9 @@ from folkmoot.primitives.base.grant_queue import Claim
 from folkmoot.primitives.messaging.queue_machine import CONTROLS_LEVEL
 
 REQUESTED = "requested"
-Enrolment = tuple[int | None, int, bool]
-"""The Unix time in ms after which occurrences count as missed, the last occurrence that fired, and
-whether a run is requested.
+Enrolment = tuple[int | None, int, bool, int]
+"""The Unix time in ms after which occurrences count as missed, the last occurrence that fired,
+whether a run is requested, and another enrolled session if this enrolment changed the timing, or 0.
 
 The first is None if the schedule last fired without a record of its timing.
 """
@@ -170,12 +170,14 @@ class ScheduleMachine(HeldMachine):
         is_restored = controls.epoch != context.epoch
         has_record = controls.timing or controls.is_paused or controls.resumed_ms
         is_unrecorded = self._fired_ms > 0 and not (has_record or is_restored)
+        others = (one for one in reversed(controls.workers) if one != context.session)
+        rival = next(others, 0) if controls.timing not in (0, timing) else 0
         if is_restored or timing != controls.timing:
             controls.timing, controls.since_ms, controls.epoch = timing, now_ms, context.epoch
         if context.session not in controls.workers:
             controls.workers.append(context.session)
         since_ms = now_ms if controls.is_paused else max(controls.since_ms, controls.resumed_ms)
-        return None if is_unrecorded else since_ms, self._fired_ms, controls.is_requested
+        return None if is_unrecorded else since_ms, self._fired_ms, controls.is_requested, rival
 
     @command
     @needs_level(CONTROLS_LEVEL)

@@ -16,12 +16,12 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import NotDone, PermissionDenied
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.primitives.values.encoding import Encoded, Values
-from folkmoot.transport.codec import unpack
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.deadline import Deadline
-    from folkmoot.core.client.resource import Call
+    from folkmoot.client.deadline import Deadline
+    from folkmoot.client.resource import Call
 
 ReadStored = Callable[..., Awaitable[list[bytes]]]
 """Returns the stored values that a condition could match. Called with `timeout=`."""

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from folkmoot.core.session.loan import DIRECT_CALL
+from folkmoot.client.session.loan import DIRECT_CALL
 
 R = TypeVar("R")
 

@@ -18,7 +18,7 @@ import json
 import math
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NoReturn
 
 from folkmoot.core.errors import FolkmootError, UsageError
@@ -27,6 +27,8 @@ from folkmoot.transport.text import decode_text
 
 RAW = "$raw"
 _EXACT_INT_MAX = (1 << 53) - 1
+_PLAIN_DEPTH_MAX = 64
+_CONTAINERS = frozenset({dict, list})
 
 
 def to_form(
@@ -37,37 +39,75 @@ def to_form(
     """Return plain data as data that strict JSON can carry.
 
     Values that JSON cannot carry become tagged objects, such as `{"$bytes": "AP8="}`. These include
-    floats for which `is_safe` is false, and integers whose magnitude exceeds `int_max`.
+    floats for which `is_safe` is false, and integers whose magnitude exceeds `int_max`. A value
+    that needs no tag is returned itself, unless it is deeply nested.
     """
+    if _are_plain((value,), is_safe, int_max, _PLAIN_DEPTH_MAX):
+        return value
+    return _tagged(value, is_safe, int_max)
+
+
+def from_form(form: object) -> Any:
+    """Reverse `to_form`. Raises UsageError for a malformed tag."""
+    if _are_plain((form,), math.isfinite, math.inf, _PLAIN_DEPTH_MAX):
+        return form
+    return _untagged(form)
+
+
+def _are_plain(
+    values: Iterable[Any], is_safe: Callable[[float], bool], int_max: float, depth_max: int
+) -> bool:
+    """Return true only if each value is its own form. Checking is much cheaper than copying."""
+    for value in values:
+        kind = type(value)
+        if kind is str:
+            continue
+        if kind is int:
+            if abs(value) > int_max:
+                return False
+        elif kind is dict:
+            for key in value:
+                if type(key) is not str or key in _TAGS:
+                    return False
+            if not (depth_max and _are_plain(value.values(), is_safe, int_max, depth_max - 1)):
+                return False
+        elif kind is list:
+            if not (depth_max and _are_plain(value, is_safe, int_max, depth_max - 1)):
+                return False
+        elif not (is_safe(value) if kind is float else kind is bool or value is None):
+            return False
+    return True
+
+
+def _tagged(value: object, is_safe: Callable[[float], bool], int_max: float) -> Any:
     if isinstance(value, bytes):
         return {"$bytes": base64.b64encode(value).decode()}
     if isinstance(value, int) and abs(value) > int_max:
         return {"$int": str(value)}
     if isinstance(value, float) and not is_safe(value):
         return {"$float": str(value)}
-    if isinstance(value, list | tuple):
-        return [to_form(item, is_safe, int_max) for item in value]
+    if isinstance(value, (list, tuple)):
+        return [_tagged(item, is_safe, int_max) for item in value]
     if not isinstance(value, dict):
         return value
     if _tag(value) is None and all(isinstance(key, str) for key in value):
-        return {key: to_form(item, is_safe, int_max) for key, item in value.items()}
+        return {key: _tagged(item, is_safe, int_max) for key, item in value.items()}
     return {
         "$map": [
-            [to_form(key, is_safe, int_max), to_form(item, is_safe, int_max)]
+            [_tagged(key, is_safe, int_max), _tagged(item, is_safe, int_max)]
             for key, item in value.items()
         ]
     }
 
 
-def from_form(form: object) -> Any:
-    """Reverse `to_form`. Raises UsageError for a malformed tag."""
+def _untagged(form: object) -> Any:
     if isinstance(form, list):
-        return [from_form(item) for item in form]
+        return [_untagged(item) for item in form]
     if not isinstance(form, dict):
         return form
     tag = _tag(form)
     if tag is None:
-        return {key: from_form(item) for key, item in form.items()}
+        return {key: _untagged(item) for key, item in form.items()}
     if tag == RAW:
         raise UsageError(f"{RAW} stands for a whole stored value: use $bytes inside a value")
     return _untag(tag, form[tag])
@@ -76,8 +116,9 @@ def from_form(form: object) -> Any:
 def stored_to_form(data: bytes, codec: CodecName) -> Any:
     """Return JSON-compatible data from which `stored_from_form` restores exactly these bytes."""
     with contextlib.suppress(FolkmootError, RecursionError):
-        form = to_form(plain_values(codec).decode("", data))
-        if stored_from_form(form, codec) == data:
+        values = plain_values(codec)
+        form = to_form(value := values.decode("", data))
+        if values.encode("", value if form is value else from_form(form)) == data:
             return form
     return {RAW: base64.b64encode(data).decode()}
 
@@ -96,29 +137,32 @@ class TooDeep(ValueError):
     """JSON that has too many levels, or so many opening brackets that it cannot be parsed."""
 
 
-def loads(text: str | bytes, depth_max: int = sys.maxsize) -> Any:
-    """Parse strict JSON. Raises ValueError, also for duplicate keys and numbers that overflow."""
+def loads(text: str | bytes, depth_max: int = sys.maxsize, *, is_stored: bool = False) -> Any:
+    """Parse strict JSON. Raises ValueError, also for duplicate keys and numbers that overflow.
+
+    In a value that `is_stored`, a key may repeat, because another program may have written it.
+    """
     if isinstance(text, bytes):
         text = decode_text(text)
     try:
-        document = _STRICT_DECODER.decode(text)
+        document = (_STORED_DECODER if is_stored else _STRICT_DECODER).decode(text)
     except RecursionError:
         raise TooDeep("the value is nested too deeply") from None
-    if text.count("[") + text.count("{") > depth_max and is_deeper_than(document, depth_max):
+    if text.count("[") + text.count("{") > depth_max and _is_deeper_than(document, depth_max):
         raise TooDeep("the value is nested too deeply")
     return document
 
 
-def is_deeper_than(document: object, depth_max: int) -> bool:
-    """Return whether lists and dicts are nested more than `depth_max` levels deep."""
-    level = [document]
+def _is_deeper_than(document: object, depth_max: int) -> bool:
+    """Return whether parsed JSON has lists and dicts nested more than `depth_max` levels deep."""
+    level: list[Any] = [document]
     for _ in range(depth_max + 1):
-        containers = [one for one in level if isinstance(one, dict | list)]
+        containers = [one for one in level if type(one) in _CONTAINERS]
         if not containers:
             return False
-        level = [
-            item for one in containers for item in (one.values() if isinstance(one, dict) else one)
-        ]
+        level = []
+        for one in containers:
+            level += one.values() if type(one) is dict else one
     return True
 
 
@@ -144,7 +188,7 @@ def _untag(tag: str, content: object) -> Any:
 def _from_pairs(pairs: list[Any]) -> dict[Any, Any]:
     if not all(isinstance(pair, list) for pair in pairs):
         raise TypeError("not a pair")
-    return _unique([(from_form(key), from_form(item)) for key, item in pairs])
+    return _unique([(_untagged(key), _untagged(item)) for key, item in pairs])
 
 
 def _unique(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
@@ -175,5 +219,6 @@ _TAGS: dict[str, tuple[type, Callable[[Any], object], str]] = {
 }
 _decoder = functools.partial(json.JSONDecoder, object_pairs_hook=_unique, parse_float=_finite)
 _STRICT_DECODER = _decoder(parse_constant=_reject_constant)
+_STORED_DECODER = _decoder(parse_constant=_reject_constant, object_pairs_hook=None)
 DECODER = _decoder()
 """Like `loads`, but accepts the NaN and Infinity that Python's `json` module writes."""

@@ -2,15 +2,14 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Up to 0.3.0, a proxy without `codec=` meant MessagePack, whatever other proxies used. Since 0.4.0 it
-uses the codec that is recorded on the resource. Programs of both kinds can work because the two
-encodings barely overlap: only the ten bytes `0` to `9` are valid in both, as the JSON numbers 0 to
-9 and the MessagePack integers 48 to 57. Those integers are therefore written in MessagePack's
-two-byte form.
+A proxy without `codec=` uses the recorded codec, and other proxies may write MessagePack. Both can
+work because the two encodings barely overlap: only the ten bytes `0` to `9` are valid in both, as
+the JSON numbers 0 to 9 and the MessagePack integers 48 to 57. Those integers are therefore written
+in MessagePack's two-byte form.
 
     proxy              writes                              reads a single digit as
     no codec           JSON, or MessagePack if JSON can't  JSON
-    codec="msgpack"    MessagePack                         an error: older clients wrote both kinds
+    codec="msgpack"    MessagePack                         an error: stored data has both kinds
 
 Both proxies read every other value of either encoding.
 """

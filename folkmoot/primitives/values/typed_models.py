@@ -83,11 +83,19 @@ def with_aliases(
     """Wrap the decoding hook of a pydantic type, so that absent fields take their aliases."""
 
     @cache  # on first use, because the type may refer to one that is not defined yet
-    def aliases() -> Aliases:
+    def prepare() -> tuple[Any, Aliases]:
         adapter = sys.modules["pydantic"].TypeAdapter(kind)
-        return Aliases(dict(adapter.core_schema))  # a deferred schema is a lazy mapping
+        return adapter, Aliases(dict(adapter.core_schema))  # a deferred schema is a lazy mapping
 
-    return lambda data, _: read(aliases().rename(data), kind)
+    def decode(data: object, _: object) -> object:
+        adapter, aliases = prepare()
+        value = read(data := aliases.rename(data), kind)
+        aliases.check(
+            value, lambda: adapter.validate_json(json.dumps(data), by_alias=True, by_name=True)
+        )
+        return value
+
+    return decode
 
 
 def _writer(kind: object) -> Callable[[object], object]:

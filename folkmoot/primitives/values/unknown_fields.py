@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator
 from copy import deepcopy
 from typing import Any
 
+from folkmoot.primitives.values.interruption import raise_interruption
+
 
 def restore_unknown(stored: Any, new: Any, rewrite: Callable[[Any], Any]) -> Any:
     """Return `new` with the fields of `stored` that the caller's type does not declare.
@@ -63,7 +65,8 @@ def _reads_alike(data: Any, other: Any, rewrite: Callable[[Any], Any]) -> bool:
     """Return whether `other` decodes to the same value as `data`."""
     try:
         found = rewrite(other)
-    except Exception:  # noqa: BLE001 - it comes from the caller's class
+    except Exception as error:  # noqa: BLE001 - it comes from the caller's class
+        raise_interruption(error, rewrite, other)
         return False
     first = rewrite(data)
     return _canonical(found) == _canonical(first) or _agrees(found, first, rewrite(data))

@@ -8,31 +8,20 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from folkmoot.core import lazy_attrs
-from folkmoot.core.session.requests import Request
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.requests import Request
 from folkmoot.primitives.watching.subscription_table import MISSED, PROGRESS, Filter, Subscriptions
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
-
-
-@lazy_attrs.define
-class WatchEvent:
-    """One event as it arrived. Watches share it, and must not change it."""
-
-    index: int
-    kind: str
-    payload: Any
-    size_bytes: int = 0
-    """The approximate size of the keys and values in the payload."""
+    from folkmoot.client.client import ResourceHandle
 
 
 class Receiver(Protocol):
     """The methods of a watch that its `Feed` calls."""
 
-    def take(self, event: WatchEvent) -> None:
+    def take(self, event: Event) -> None:
         """Buffer an event."""
 
     def cut(self, *, is_unsubscribed: bool = False) -> None:
@@ -81,40 +70,27 @@ class Feed(Request):
         if not self._watches:
             self.resource.client.requests.remove(self)
 
-    def on_event(self, index: int, kind: str, payload: Any) -> None:
+    def receive(self, event: Event) -> None:
         """Pass a change to the matching watches, or tell all watches that events were missed.
 
         A PROGRESS event only updates `progress`.
         """
-        if index > self.index:
-            self.index = index
+        kind = event.kind
+        if event.index > self.index:
+            self.index = event.index
         if kind in ("resync", MISSED):
             for watch in self._watches.values():
                 watch.cut(is_unsubscribed=kind == "resync")
         elif kind in self._by_kind:
             has_key, watches = self._by_kind[kind]
-            event = WatchEvent(index, kind, payload, _size_bytes(payload))
-            for number in self._filters.matching(payload[0]) if has_key else watches:
+            for number in self._filters.matching(event.payload[0]) if has_key else watches:
                 if number in watches:
                     watches[number].take(event)
         elif kind == PROGRESS:
-            self.progress = payload
+            self.progress = event.payload
 
 
 def feed_of(resource: ResourceHandle) -> Feed:
     """Return the feed of a resource, which all its proxies in a client share."""
     feed = resource.client.requests.find(resource, Feed)
     return feed if isinstance(feed, Feed) else Feed(resource)
-
-
-def _size_bytes(payload: Any) -> int:
-    if type(payload) is not list:
-        payload = [*payload, *payload.values()] if type(payload) is dict else [payload]
-    size_bytes = 0
-    for part in payload:
-        kind = type(part)
-        if kind is bytes or kind is str:
-            size_bytes += len(part)
-        elif kind is list or kind is dict:
-            size_bytes += _size_bytes(part)
-    return size_bytes

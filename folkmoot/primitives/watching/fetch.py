@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from anyio import CancelScope
 
-from folkmoot.core.cancellation.shelter import protect_task
 from folkmoot.core.errors import ClosedError
+from folkmoot.runtime.cancellation.shelter import protect_task
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.client.driver import SessionDriver
 
 T = TypeVar("T")
 

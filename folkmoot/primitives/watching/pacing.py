@@ -11,6 +11,8 @@ from typing import TypeVar
 
 from anyio.lowlevel import checkpoint
 
+from folkmoot.client.session.loan import DIRECT_CALL
+
 K = TypeVar("K")
 T = TypeVar("T")
 
@@ -33,7 +35,7 @@ def slices(items: Iterable[T]) -> Iterator[list[T]]:
 async def each(parts: Iterable[T], function: Callable[[T], object]) -> None:
     """Call a function with each part, and yield to the event loop between calls."""
     for number, part in enumerate(parts):
-        if number:
+        if number and DIRECT_CALL.get() is None:  # a calling thread holds up no event loop
             await checkpoint()
         function(part)
 

@@ -17,19 +17,19 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from anyio import CancelScope
 from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
 
-from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import ClosedError, FolkmootError, ResourceDeleted, UsageError
-from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.fetch import Fetch
 from folkmoot.primitives.watching.following import successor, wait_until_recreated
 from folkmoot.primitives.watching.pacing import STEP_BYTES
 from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, OFFERED_MAX, Entry, ReadAheadBatch
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
-from folkmoot.system.context_managers import acyclic_contextmanager
+from folkmoot.runtime.system.context_managers import acyclic_contextmanager
+from folkmoot.runtime.wakeup import future_maker
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 E = TypeVar("E")
 T = TypeVar("T")
@@ -116,7 +116,8 @@ class Reader(Generic[E, T]):
         """The bytes delivered since the reader last yielded to the event loop."""
         self._request: SubscribeRequest | None = None
         self._fetch: Fetch[T | None] | None = None
-        self._waiter: Waiter[None] | None = None
+        self._waiter: Any = None
+        """The future that the latest read has waited on, until `_wake` is called."""
         self._open_offer: ReadAheadBatch[T] | None = None
         """The items that a thread may take. Their events stay buffered until it has."""
         self._is_reading = False
@@ -152,6 +153,7 @@ class Reader(Generic[E, T]):
     async def __aenter__(self) -> Self:
         if self._phase is not NEW:
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
+        self._new_future = future_maker()
         self._attach()
         try:
             with self._asking.until_closed():
@@ -220,8 +222,8 @@ class Reader(Generic[E, T]):
                         return fetched
                     continue
                 self._resource.client.check_process()
-                self._step_bytes, self._waiter = 0, Waiter()
-                await self._waiter.wait()
+                self._step_bytes, self._waiter = 0, self._new_future()
+                await self._waiter
             raise StopAsyncIteration
         finally:
             self._is_reading = False
@@ -327,6 +329,6 @@ class Reader(Generic[E, T]):
         self._size_bytes = 0
 
     def _wake(self) -> None:
-        if self._waiter is not None:
-            self._waiter.set_result(None)
-            self._waiter = None
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)

@@ -22,11 +22,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from folkmoot.client.deadline import NO_DEADLINE, Retry
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.requests import Ending
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import NO_DEADLINE, Retry
-from folkmoot.core.session.requests import Ending
+from folkmoot.core.public_names import publish
 from folkmoot.core.types import Consistency, integer
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
+from folkmoot.primitives.watching.following import last_deletion
 from folkmoot.primitives.watching.pacing import ITEM_BYTES, STEP_BYTES
 from folkmoot.primitives.watching.read_ahead import NO_ENTRIES, Entry
 from folkmoot.primitives.watching.reader import BUFFERING, NOTHING, Input, Reader
@@ -34,7 +37,7 @@ from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
 from folkmoot.primitives.watching.subscription_table import EVERYTHING
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.client.client import ResourceHandle
 
 M = TypeVar("M")
 
@@ -67,11 +70,11 @@ class _MessagesRequest(SubscribeRequest):
         super().__init__(resource, EVERYTHING, reader.cut, reader.end)
         self._reader = reader
 
-    def on_event(self, index: int, kind: str, payload: Any) -> None:
+    def receive(self, event: Event) -> None:
         """Buffer a message, or note that the servers have dropped the subscription."""
-        if kind == "message":
-            self._reader.take(payload)
-        elif kind == "resync":
+        if event.kind == "message":
+            self._reader.take(event.payload)
+        elif event.kind == "resync":
             self._reader.cut()
 
 
@@ -108,6 +111,8 @@ class Subscription(Reader[Raw, M | Gap]):
         self._restarts = 0
         self._topic_id = 0
         """The ID of the topic that the latest message came from, or 0 before the first one."""
+        self._deleted_upto = 0
+        """The revision that deleted an earlier topic of this name, if the reader began before."""
         self.opening = self._opening
 
     @property
@@ -140,6 +145,12 @@ class Subscription(Reader[Raw, M | Gap]):
     def report_gap(self, upto: int) -> None:
         """Make the next read return a `Gap` from revision 0 to `upto`, and continue after it."""
         self._position, self._lost_upto = 0, upto
+
+    async def find_deletion(self, since: int) -> None:
+        """Arrange for a `Gap` if a topic of this name was deleted after revision `since`."""
+        # A topic's ID is the revision that created it, and is unknown after a lost session.
+        if since and not 0 < self._resource.target.id <= since:
+            self._deleted_upto = await last_deletion(self._resource)
 
     def offer(self) -> Iterator[Entry[Any]]:
         """Offer the messages that are ready, up to any gap. See `ReadsAhead`."""
@@ -197,6 +208,7 @@ class Subscription(Reader[Raw, M | Gap]):
 
     async def _open(self) -> None:
         await self._opening.run(self._begin)
+        await self._opening.run(lambda: self.find_deletion(self.position))
         if self._wants_retained:  # read now, so that messages that expire later count as a gap
             await self._opening.run(self._catch_up)
 
@@ -216,7 +228,7 @@ class Subscription(Reader[Raw, M | Gap]):
         )
         if restarts != self._restarts:
             return
-        topic_id = self._resource.target.id
+        floor, topic_id = max(floor, self._deleted_upto), self._resource.target.id
         if topic_id and self._topic_id not in (0, topic_id):
             # The topic was deleted while there was no session, perhaps with unread messages. The
             # ID of its successor is the revision that created it.
@@ -288,3 +300,6 @@ class Subscription(Reader[Raw, M | Gap]):
         offer, state = self._open_offer, self._describe_phase()
         position = max(self.position, offer.revision if offer else 0)
         return f"<subscription to {self._resource.name!r}, read up to {position}, {state}>"
+
+
+publish(globals())

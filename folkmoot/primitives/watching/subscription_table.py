@@ -219,8 +219,9 @@ class Subscriptions:
         Returns, for each filter, the index of the retained log entry that set it, or 0.
         """
         own = self._own.get(subscriber)
-        filters = [] if own is None else sorted(own.owners)
-        return [owner for where in filters for owner in self.remove(subscriber, *where)]
+        if own is None:
+            return []
+        return [owner for where in sorted(own.owners) for owner in self.remove(subscriber, *where)]
 
     def matching(self, key: str = "") -> Sequence[int]:
         """Return the subscribers with a filter that matches `key`, each once, in ascending order.
@@ -287,10 +288,6 @@ class Subscriptions:
         found = [text[:length] for length in self._lengths if length <= len(text)]
         nested = self._nested[text] = [prefix for prefix in found if prefix in self._prefixes]
         return nested
-
-    def has(self, kind: str, text: str) -> bool:
-        """Return whether any subscriber has this filter. Raises BadCommand for an unknown kind."""
-        return text in self._table(kind)
 
     def everybody(self) -> Sequence[int]:
         """Return all subscribers in ascending order. The caller must not modify the result."""
@@ -515,7 +512,8 @@ class SubscribedMachine(Machine):
     def cut_subscriptions(self, context: Context, session: int) -> bool:
         """Remove a session's subscriptions but not its other state. Return whether it had any."""
         owners = self._subscriptions.drop(session)
-        context.worked(len(owners))
+        if owners:
+            context.worked(len(owners))
         if self.retention is Retention.ENTRIES:
             context.supersede_all(owners)
         return bool(owners)

@@ -12,12 +12,12 @@ from importlib import import_module
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.session.loan import is_idle
-from folkmoot.transport.codec import pack_checked
+from folkmoot.client.session.loan import is_idle
+from folkmoot.core.protocol.codec import pack_checked
 from folkmoot.transport.protocol_link import ProtocolLink
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.client.driver import SessionDriver
     from folkmoot.sync.direct.loan import Loan, Socket
 
 UNUSED_LOANS_MAX = 3
@@ -140,12 +140,11 @@ class LoanPolicy:
 
 def _needs_loop(client: SessionDriver[Any]) -> bool:
     """Return whether the client is in a state that only the event loop can handle, such as a lost
-    grant that the application has not been told of, an open transaction or a close.
+    grant that the application has not been told of, or a close.
     """
     return bool(
         client.stopped_blocks
         or (client.unreported and client.unreported.is_any_pending)
-        or client.transactions
         or client.is_ending
         or client.leaving is not None
         or client.recorder is not None

@@ -7,6 +7,8 @@ first and releases it last, so the lock is never held while the borrower runs Py
 loop ends the loan by taking that lock and keeping it, after which every step fails.
 
     exchange    exclude other threads, publish the request, send it, wait for data, receive it
+    listen      wait for more data and receive it, while the request stays pending
+    follow      record the new progress, and exchange the next request without admitting a thread
     commit      record the new progress, clear the pending request, admit the next thread
 
 The socket is used through ctypes, because `select` and `socket` run signal handlers in the middle
@@ -20,18 +22,27 @@ import ctypes
 import os
 import select
 import socket
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from operator import call, is_not
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
-from folkmoot.core.session.loan import Progress, SessionLoan
-from folkmoot.sync.direct.exchange import RECEIVED, SENT, STEPS, Exchange
+from folkmoot.client.session.loan import SessionLoan
+from folkmoot.sync.direct.exchange import (
+    LATER_RECEIVED,
+    LATER_STEPS,
+    LATER_WAITED,
+    RECEIVED,
+    SENT,
+    STEPS,
+    Exchange,
+)
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.client.driver import SessionDriver
     from folkmoot.primitives.grants.claim import Claim
     from folkmoot.transport.protocol_link import ProtocolLink
 
@@ -49,6 +60,11 @@ _is_not_false = partial(is_not, False)
 _LIBC = ctypes.CDLL(None)
 _send, _poll, _recv = _LIBC.send, _LIBC.poll, _LIBC.recv
 _NO_SIGPIPE = int(socket.MSG_NOSIGNAL)
+
+
+class _Acquisition(Protocol):
+    def register(self) -> None:
+        """Enter the claim into the client's request table."""
 
 
 class _PollEntry(ctypes.Structure):
@@ -73,12 +89,17 @@ class Socket:
         self.received = memoryview(buffer)
         self.send = partial(_send, descriptor)
         self.wait = partial(_poll, ctypes.byref(entries), ctypes.c_ulong(2), REPLY_WAIT_MS)
-        size = ctypes.c_size_t(REPLY_BYTES_MAX)
-        self.receive = partial(_recv, descriptor, ctypes.byref(buffer), size, 0)
+        self._descriptor, self._buffer = descriptor, buffer
+        self.receive = self.receiving_at(0)
         # These suspend and restore the event loop's polling of the socket, so that a reply to the
         # calling thread does not also wake the loop.
         self.mute = partial(epoll.modify, descriptor, 0)
         self.unmute = partial(epoll.modify, descriptor, select.EPOLLIN)
+
+    def receiving_at(self, start: int) -> Step:
+        """Return the step that receives into `received`, from `start` on."""
+        size = ctypes.c_size_t(REPLY_BYTES_MAX - start)
+        return partial(_recv, self._descriptor, ctypes.byref(self._buffer, start), size, 0)
 
 
 class Loan:
@@ -97,15 +118,15 @@ class Loan:
         self.pending: Exchange | None = None
         self.was_adopted = False
         """Whether the event loop woke during a calling thread's request, and took it over."""
-        self.claims: dict[Claim, None] = {}
+        self.claims: dict[Claim, _Acquisition] = {}
         self._socket = sock
-        self._turns = {self.progress: True}
+        self._turns: dict[object, bool] = {self.progress: True}
         self._lock = lock = _thread.RLock()
         self._acquire, self._release = partial(lock.acquire, False), lock.release
 
     # These methods run in the thread that borrows the socket.
 
-    def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bool:
+    def exchange(self, progress: object, exchange: Exchange, before: Step = NO_STEP) -> bool:
         """Send a request and wait briefly. Return whether a reply arrived that the request accepts.
 
         Nothing is sent if the event loop has taken the socket back, or if another request has been
@@ -129,6 +150,36 @@ class Loan:
         if len(results) < STEPS or results[RECEIVED] <= 0:
             return False
         return exchange.request.accept(sock.received[: results[RECEIVED]].tobytes())
+
+    def listen(self, exchange: Exchange, until: float) -> bytes:
+        """Wait for more data after the reply to a pending request, and return it.
+
+        Returns nothing at about the time `until`, or as soon as the event loop wakes.
+        """
+        sock, results, start = self._socket, exchange.results, exchange.received_bytes
+        receive = sock.receiving_at(start)
+        steps = self._acquire, sock.mute, sock.wait, receive, sock.unmute, self._release
+        while True:
+            first = len(results)
+            self._run(steps, results)
+            if len(results) < first + LATER_STEPS:
+                return b""
+            if (size_bytes := results[first + LATER_RECEIVED]) > 0:
+                return sock.received[start : start + size_bytes].tobytes()
+            if results[first + LATER_WAITED] > 0 or self.client.now() >= until:
+                return b""
+
+    def follow(self, answered: Exchange, exchange: Exchange) -> bool:
+        """Like `exchange`, but first complete the pending request, in the same atomic step."""
+        if self.client.now() >= self.session.until:
+            return False
+        request = answered.request
+        changes: list[Step] = [partial(setattr, self, "progress", request.progress)]
+        changes += request.changes
+        self._turns[turn := object()] = True  # no other thread knows this key
+        return self.exchange(
+            turn, exchange, partial(deque[object]((), 0).extend, map(call, changes))
+        )
 
     def commit(self, exchange: Exchange, *changes: Step) -> bool:
         """Mark the answered request as complete, and run `changes` in the same atomic step.
@@ -185,20 +236,19 @@ class Loan:
             self._lock.acquire()
             os.eventfd_read(sock.wakeup_fd)
         self.session.end(self.progress)
-        for claim in self.claims:
-            claim.open()
+        for acquisition in self.claims.values():
+            acquisition.register()
+        self.claims.clear()  # each acquisition refers back to this object
         # Clear `pending`, or its reference cycle with this object would keep the request's resource
         # open.
         exchange, self.pending = self.pending, None
         if exchange is not None:
             self.was_adopted = True
             results = exchange.results
-            if len(results) < STEPS:
-                with suppress(OSError):
-                    sock.unmute()
-            sent_bytes, received_bytes = (
-                max(results[at], 0) if len(results) > at else 0 for at in (SENT, RECEIVED)
-            )
+            with suppress(OSError):
+                sock.unmute()  # a step may have failed halfway
+            sent_bytes = max(results[SENT], 0) if len(results) > SENT else 0
+            received_bytes = exchange.received_bytes
             exchange.request.adopt(exchange.adopt(), exchange.sent_at)
             sock.link.take_back(
                 exchange.request.frame[sent_bytes:], sock.received[:received_bytes].tobytes()

@@ -10,48 +10,45 @@ from functools import cache
 from operator import attrgetter
 from types import FunctionType
 
-DIRECT_METHODS = (
-    *("get", "entry", "contains", "size"),
-    *("set", "create", "replace", "get_and_set", "touch", "pop", "delete", "discard"),
-    *("add", "get_and_add", "compare_and_set", "put", "publish", "hold", "acquire"),
-    *("acquire_nowait", "allowance"),
-)
-"""The async proxy methods that a thread runs itself, or skips, when it bypasses the event loop."""
-
 
 class Methods:
-    """Checks the `DIRECT_METHODS` of a built-in proxy class, and of any map that it wraps, for
-    patches.
+    """Checks the public methods of a built-in proxy class for patches, and those of any proxy that
+    it wraps.
     """
 
-    def __init__(self, kinds: tuple[type, ...]) -> None:
-        self.outer, self.inner = kinds
-        owners = {"outer": self.outer} | ({} if self.inner is self.outer else {"inner": self.inner})
-        paths = [
-            f"{owner}.{name}"
-            for owner, kind in owners.items()
-            for name in DIRECT_METHODS
-            if hasattr(kind, name)
-        ]
-        self._look_up = attrgetter("outer", "inner", *paths)
+    def __init__(self, outer: type, inner: type) -> None:
+        self._kind = outer
+        # With two names at least, the result is always a tuple.
+        self._look_up = attrgetter("__name__", "__name__", *_public_methods(outer))
+        self._inner = None if inner is outer else _shared(inner, inner)
         self._last: tuple[object, bool] = None, False
         """The methods that the last check found, and whether any of them was patched."""
 
     def are_patched(self) -> bool:
         """Return whether application code has replaced any of the methods. Safe from any thread."""
         seen, verdict = self._last
-        if seen != (found := self._look_up(self)):
+        if seen != (found := self._look_up(self._kind)):
             verdict = any(map(_is_foreign, found[2:]))
             self._last = found, verdict
-        return verdict
+        return verdict or (self._inner is not None and self._inner.are_patched())
 
 
-_shared: Callable[[tuple[type, ...]], Methods] = cache(Methods)
+_shared: Callable[[type, type], Methods] = cache(Methods)
 
 
 def methods_of(proxy: object) -> Methods:
     """Return the cached object that checks this proxy's class for patched methods."""
-    return _shared((type(proxy), type(getattr(proxy, "__dict__", {}).get("_map", proxy))))
+    return _shared(type(proxy), type(inner_proxy(proxy)))
+
+
+def inner_proxy(proxy: object) -> object:
+    """Return the map or counter that does a proxy's work, or else the proxy itself."""
+    members = getattr(proxy, "__dict__", {})
+    return members.get("_map", members.get("_counter", proxy))
+
+
+def _public_methods(kind: type) -> list[str]:
+    return [name for name in dir(kind) if name[0] != "_" and callable(getattr(kind, name))]
 
 
 def _is_foreign(member: object) -> bool:

@@ -14,4 +14,6 @@ Reading order:
 2. `obtaining.py` acquires grants.
 3. `context_managers.py` ties a grant to a `with` statement.
 4. `functions.py` and `exclusive.py` tie a grant to a function call.
+
+Within `sync`, it may import only the modules that `.importlinter` lists below it.
 """

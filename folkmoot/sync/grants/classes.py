@@ -16,15 +16,13 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import finalize, ref
 
-from folkmoot.core.diagnostics import loggers
+from folkmoot.client.session.claim_states import State
 from folkmoot.core.diagnostics.internal_members import internal
-from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import NotHeld, UsageError
-from folkmoot.core.runtime.backend import running_loop
 from folkmoot.core.types import Duration
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
@@ -33,11 +31,14 @@ from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.primitives.grants.lease_claim import retract
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.runtime import loggers
+from folkmoot.runtime.backend import running_loop
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.direct.calls import borrow
+from folkmoot.sync.direct.jobs import is_decodable
 from folkmoot.sync.direct.locks import DirectRelease
 from folkmoot.sync.grants.holder import Holder
-from folkmoot.sync.runtime.blocks import Block
+from folkmoot.sync.runtime.blocks import Block, outer_frame
 from folkmoot.sync.runtime.lost import Lost
 from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.sync.runtime.thread import (
@@ -57,8 +58,10 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 
-@internal("abandon", "before_release", "enter_lease", "enter_mutex", "is_entered", "note_use")
-@answers_guesses
+@internal(
+    *("enter_block", "enter_lease", "enter_mutex", "leave_block"),
+    *("abandon", "before_release", "is_entered", "note_use"),
+)
 class Grant:
     """Ownership of a lock, permits, leadership or a job, with a fencing token.
 
@@ -83,6 +86,9 @@ class Grant:
     warning.
     """
 
+    _entered: Block | None = None
+    _forgotten: finalize | None = None  # type: ignore[type-arg]  # not generic at run time
+
     def __init__(
         self,
         cluster: ClusterBase,
@@ -92,16 +98,14 @@ class Grant:
     ) -> None:
         self._cluster = cluster
         self._async = counterpart
-        self._holder = Holder(counterpart, _caller or present_call().caller)
-        self._process = self._holder.process
-        self._entered: Block | None = None
+        process = self._process = this_process()
+        holder = self._holder = Holder(counterpart, _caller or present_call().caller, process)
         self._loan = _loan
         """The `Loan` of the session's socket, if the thread acquired the grant without the event
         loop. The release can bypass the loop too, but only if the loop has not woken since.
         """
-        self._forgotten: finalize[..., Any] | None = None
-        if self._holder.claim.scope is not None:
-            self._holder.claim.handle = ref(self)
+        if holder.claim.scope is not None:
+            holder.claim.handle = ref(self)
 
     @property
     def token(self) -> int:
@@ -190,9 +194,16 @@ class Grant:
         # that case, because the first block must keep the grant.
         if self._holder.block is None:
             undo.append(self.abandon)
-        self._entered = self._holder.enter()
-        self._confirm_entry()
-        return self
+        return self.enter_block(outer_frame())
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.leave_block(error)
 
     def _confirm_entry(self) -> None:
         """Exit the critical section that has just begun, and raise, if the grant is no longer held.
@@ -202,40 +213,18 @@ class Grant:
         claim = self._holder.claim
         if claim.client.leaving is not None:
             self._cluster.clean_up(self._holder.report_late_entry)
-        if not claim.is_held:
-            self.__exit__(None, None, None)
-            self.check()  # raises if `__exit__` did not
+        if claim.status[0] is not State.HELD:
+            self.leave_block(None)
+            self.check()  # raises if `leave_block` did not
 
-    @watched
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        try:
-            self._holder.close_block()
-            if self._process is this_process():
-                if error is not None:
-                    error = _normalize_cancellation(error)
-                body_ended = partial(self._block_ended, self._process.host.local.caller, error)
-                if self._release_directly(body_ended):
-                    self._holder.leave()
-                else:
-                    self._cluster.clean_up(body_ended)
-            elif error is None:
-                self.check()  # raises NotHeld: a forked child has run the block without the grant
-            if self._forgotten is not None:
-                self._forgotten.detach()
-        except BaseException:  # such as Ctrl-C: `__exit__` will not be called again
-            self.abandon()
-            raise
-
-    def _release_directly(self, then: Callable[[], Awaitable[None]]) -> bool:
+    def _release_directly(
+        self, then: Callable[[], Awaitable[None]], error: BaseException | None = None
+    ) -> bool:
         """Try to send the release from this thread. Return False if the caller still has to
         release.
 
         If the event loop has to finish a release that began here, it awaits `then()` afterwards.
+        `error` is the exception that has ended the grant's block, if any.
         """
         if self._loan is None:
             return False
@@ -244,7 +233,10 @@ class Grant:
         if borrow(session.loan_policy, session.process, is_cleanup=True) is not loan:
             return False
         release = DirectRelease(loan, claim)
-        if not release.run() and release.is_published:
+        if release.run():
+            self._holder.on_final()
+            return True
+        if release.is_published:
             self._cluster.clean_up(partial(release.finish, then))
         return release.is_published
 
@@ -261,14 +253,44 @@ class Grant:
         await self.before_release(caller, has_returned=True)
         await self._async.release()
 
-    # The members below are for the rest of `folkmoot.sync`, not for applications. The blocking
-    # methods avoid keyword-only parameters, for which `@instead` would add a wrapper: one more
-    # place for Ctrl-C to arrive.
+    # The members below are for the rest of `folkmoot.sync`, not for applications.
 
     @property
     def is_entered(self) -> bool:
         """Whether the grant's `with` block is open, and was entered in this process."""
         return self._process is this_process() and self._holder.block is not None
+
+    def enter_block(self, statement: FrameType | None) -> Self:
+        """Begin the `with` block in the frame `statement`, for a grant that was just acquired or
+        checked. The caller must `abandon()` the grant unless `leave_block()` runs.
+        """
+        holder = self._holder
+        if holder.claim.status[0] is not State.HELD:
+            self.check()
+        self._entered = holder.enter(statement)
+        self._confirm_entry()
+        return self
+
+    def leave_block(self, error: BaseException | None) -> None:
+        """End the critical section, which has raised `error` or none, and release the grant."""
+        holder = self._holder
+        try:
+            holder.close_block()
+            if self._process is this_process():
+                if error is not None:
+                    error = _normalize_cancellation(error)
+                body_ended = partial(self._block_ended, self._process.host.local.caller, error)
+                if self._release_directly(body_ended, error):
+                    holder.leave()
+                else:
+                    self._cluster.clean_up(body_ended)
+            elif error is None:
+                self.check()  # raises NotHeld: a forked child has run the block without the grant
+            if self._forgotten is not None:
+                self._forgotten.detach()
+        except BaseException:  # such as Ctrl-C: `__exit__` will not be called again
+            self.abandon()
+            raise
 
     def enter_lease(self, lost: Lost) -> None:
         """Enter the grant that represents `with lease:`, and set `lost` if the grant is lost."""
@@ -397,6 +419,14 @@ class Task(Grant, Generic[V]):
     def put_back(self) -> None:
         """Return the job for immediate redelivery without counting the attempt."""
         self._cluster.clean_up(self._async.put_back)
+
+    def _release_directly(
+        self, then: Callable[[], Awaitable[None]], error: BaseException | None = None
+    ) -> bool:
+        """Acknowledge a job that has succeeded. The event loop decides any other outcome."""
+        if self._loan is None or error is not None or self._holder.claim.client.transactions:
+            return False
+        return is_decodable(self._async) and super()._release_directly(then)
 
     async def before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
         """Record whether the job's code returned, and whether it may have known that it had to

@@ -7,13 +7,13 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from folkmoot.core.client.blocks import Statements
+from folkmoot.client.blocks import Statements
 from folkmoot.core.diagnostics.usage_hints import AS_DECORATOR, NeedsEntering
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.base import grant_proxy as _held
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
 from folkmoot.primitives.locking import locks
-from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.grants.classes import (
     Grant,
     release_when_collected,
@@ -21,11 +21,11 @@ from folkmoot.sync.grants.classes import (
 from folkmoot.sync.grants.obtaining import (
     LockRequest,
     obtain,
-    obtain_all,
+    obtain_locks,
 )
 from folkmoot.sync.proxy import Proxy
-from folkmoot.sync.runtime.blocks import statement_frame
-from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.blocks import outer_frame, statement_frame
+from folkmoot.sync.runtime.statement import Unwatched, unless_left, watched
 from folkmoot.sync.runtime.thread import (
     this_caller,
     this_process,
@@ -79,8 +79,9 @@ class Guarded(NeedsEntering, Generic[G]):
         try:
             grant = self.obtain()
             undo.append(grant.abandon)
-            release_when_collected(grant)
-            return grant.__enter__()
+            if type(undo) is Unwatched:
+                release_when_collected(grant)
+            return grant.enter_block(outer_frame())
         except BaseException:  # such as Ctrl-C: `__exit__` will not be called
             if grant is not None:
                 grant.abandon(was_received=False)
@@ -94,7 +95,7 @@ class Guarded(NeedsEntering, Generic[G]):
         trace: TracebackType | None,
     ) -> None:
         assert self._grant is not None, f"{self._title} was exited without being entered"
-        self._grant.__exit__(kind, error, trace)
+        self._grant.leave_block(error)
 
     def __repr__(self) -> str:
         return self._title
@@ -104,10 +105,12 @@ class Locks(NeedsEntering):
     """Several locks acquired together: `with cluster.locks("a", "b") as held`."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], locks.Locks]) -> None:
-        checked = make(cluster.session().cluster)  # validate the arguments now, not on entry
+        session = cluster.session()
+        checked = make(session.cluster)  # validate the arguments now, not on entry
         checked._mark_used()  # noqa: SLF001
         self._cluster = cluster
         self._make = make
+        self._checked: tuple[Session, locks.Locks] | None = session, checked
         self._grants = locks.Grants[Grant]()
         self._stack = ExitStack()
         self._warn_if_unused(repr(checked), "nothing was locked: write `with`, or call obtain()")
@@ -124,7 +127,8 @@ class Locks(NeedsEntering):
         """
         self._mark_used()
         cluster, make = self._cluster, self._make
-        return obtain_all(cluster, Grant, lambda: make(cluster.session().cluster).obtain())
+        checked, self._checked = self._checked, None
+        return obtain_locks(cluster, lambda: make(cluster.session().cluster).obtain(), checked)
 
     def __enter__(self) -> locks.Grants[Grant]:
         """Acquire all the locks within the timeout, and return their grants by lock name."""
@@ -163,7 +167,7 @@ class Entered(Proxy[E]):
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], E]) -> None:
         super().__init__(cluster, make)
-        self._statements = Statements[object]()
+        self._statements: Statements[object] = Statements()
         self._held: dict[object, Grant] = {}
         """The grant of each open `with` statement on this proxy, keyed by the grant's claim."""
 
@@ -176,7 +180,7 @@ class Entered(Proxy[E]):
             undo.append(lambda: self._undo_enter(claim, grant))
             self._held[claim] = grant
             self._statements.add(claim, frame)
-            return grant.__enter__()
+            return grant.enter_block(frame)
         except BaseException:
             self._undo_enter(claim, grant)
             raise
@@ -198,7 +202,7 @@ class Entered(Proxy[E]):
                 f"{self!r} has {len(self._held)} open blocks, and this code entered none of them: "
                 "enter and leave the object that its hold() returns"
             )
-        self._held.pop(claim).__exit__(kind, error, trace)
+        self._held.pop(claim).leave_block(error)
 
     def _undo_enter(self, claim: object, grant: Grant) -> None:
         self._statements.discard(claim)

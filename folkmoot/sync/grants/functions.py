@@ -15,7 +15,7 @@ from traceback import walk_tb
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, TypeVar
 
-from folkmoot.core.client import call_hook
+from folkmoot.client import call_hook
 from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of, is_caused_by_loss
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grants.classes import (

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
+from types import FrameType
+from typing import TypeVar, cast
 from weakref import ref
 
-from folkmoot.core.diagnostics import loggers
+from folkmoot.client.session.claim_states import GRANTED, State
+from folkmoot.client.session.requests import EXPIRED
 from folkmoot.core.errors import GrantLost, UsageError
-from folkmoot.core.session.claim_states import GRANTED, State
-from folkmoot.core.session.requests import EXPIRED
 from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
-from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
-from folkmoot.sync.runtime.blocks import Block
+from folkmoot.primitives.grants.guarded_grant import Grant
+from folkmoot.runtime import loggers
+from folkmoot.sync.runtime.blocks import Block, outer_frame
 from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.process import Process
 from folkmoot.sync.runtime.thread import Caller, is_in_loop, present_call, this_caller, this_process
 
 logger = loggers.general
@@ -33,6 +35,7 @@ class Holder(Guard):
     is_thread = True
     runner: Caller
     _was_stopped = False
+    _lost: Lost | None = None
     _block: ref[Block] | None = None
     _calls_when_asked: frozenset[object] | None = None
     _users: set[ref[Caller]] | None = None
@@ -40,13 +43,19 @@ class Holder(Guard):
     mutex, which any thread may release.
     """
 
-    def __init__(self, grant: Grant, acquirer: Caller) -> None:
-        self.process = this_process()
-        self.claim = claim_of(grant)
-        self.lost = Lost(partial(_is_lost, grant, self.process))
+    def __init__(self, grant: Grant, acquirer: Caller, process: Process) -> None:
+        claim = self.claim = grant._claim  # noqa: SLF001
+        self.process = process
         self.runner, self._stops_before = acquirer, acquirer.stops
         self._grant = grant
-        Guard.__init__(self, self.claim, self.lost.set)
+        Guard.__init__(self, claim, int)  # the methods that stop the thread set `lost` themselves
+
+    @property
+    def lost(self) -> Lost:
+        """The event that tells the thread to stop. Most grants never need one."""
+        if self._lost is None:  # `setdefault` makes the thread and the event loop agree on one
+            vars(self).setdefault("_lost", Lost(partial(_is_lost, self._grant, self.process)))
+        return cast("Lost", self._lost)
 
     @property
     def runners(self) -> tuple[object, ...]:
@@ -91,19 +100,19 @@ class Holder(Guard):
 
     def report_to(self, lost: Lost) -> None:
         """Replace the holder's `lost` event with one that the application already has."""
-        self.lost, self._notify = lost, lost.set
+        self._lost = lost
 
-    def enter(self) -> Block:
-        """Open the grant's block around the calling code.
+    def enter(self, statement: FrameType | None) -> Block:
+        """Open the grant's block around the code in the frame `statement`.
 
         The caller must keep the returned block alive. It must then check that the claim is still
         held, because the event loop may have revoked the grant just before the block opened.
         """
-        if self.block is not None:
+        if self._block is not None and self.block is not None:
             raise UsageError(f"{self._grant!r} is already entered: use it in one `with` block")
-        self.runner = self.process.host.local.caller
-        self._stops_before = self.runner.stops
-        block = Block(self.runner, self.claim, self._grant.error_of_loss)
+        runner = self.runner = self.process.host.local.caller
+        self._stops_before = runner.stops
+        block = Block(runner, self.claim, self._grant.error_of_loss, statement)
         block.cleanup, self._block = self, ref(block)
         self.process.blocks.enter(block)
         self.role = Role.BLOCK
@@ -137,7 +146,7 @@ class Holder(Guard):
 
         Safe from any thread, and idempotent.
         """
-        if (block := self.block) is not None:
+        if self._block is not None and (block := self._block()) is not None:
             self.process.blocks.leave(block)
 
     # These methods run in the event loop.
@@ -149,7 +158,7 @@ class Holder(Guard):
 
         def in_thread() -> R:
             try:
-                _block = self.enter()
+                _block = self.enter(outer_frame())
                 return function()
             finally:
                 self.close_block()
@@ -177,15 +186,15 @@ class Holder(Guard):
         if self._calls_when_asked is None:
             self._calls_when_asked = self._calls()
         self._count_stop()
-        super().ask_to_stop()
+        self.lost.set()
 
     def stop(self) -> None:
         """Set the `lost` event, and report a lost grant to the calls inside its `with` block."""
         self._count_stop()
-        super().stop()
+        self.lost.set()
         block = self.block
         if block is not None and (error := self._grant.error_of_loss()) is not None:
-            for on_loss in tuple(block.calls):
+            for on_loss in block.calls:
                 on_loss(error)
             if error.cause not in ORDERLY:
                 what = self._describe(error)
@@ -206,7 +215,7 @@ class Holder(Guard):
             self.leave()
 
     def _describe(self, error: GrantLost) -> str:
-        claim = claim_of(self._grant)
+        claim = self.claim
         if claim.state is not State.REVOKED or error.cause == EXPIRED:
             return str(error)
         return (

@@ -11,16 +11,18 @@ So the thread alone does not identify the code inside a block. Code is inside if
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar, Token
 from functools import partial
 from inspect import CO_GENERATOR
+from operator import call
 from types import FrameType
 from typing import Protocol
 from weakref import ref
 
-from folkmoot.core.client.unreported import THREAD_REQUEST
+from folkmoot.client.unreported import THREAD_REQUEST
 from folkmoot.core.errors import FolkmootError
+from folkmoot.sync.runtime.host import Caller
 
 _ENTERED: ContextVar[tuple[ref[Block], ...]] = ContextVar("folkmoot_blocks", default=())
 _OWN, _WRAPPER = "folkmoot.sync.", "contextlib"
@@ -66,21 +68,21 @@ class Block:
     Only its context manager and the calls in progress inside it hold strong references to it.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "calls",
-        "cleanup",
-        "generators",
-        "is_open",
-        "job",
-        "subject",
-        "thread",
-        "why_lost",
-    )
+    cleanup: Cleanup | None = None
+    is_open = False
+    calls: tuple[Callable[[FolkmootError], None], ...] = ()
+    """One callback for each call in progress inside the block, which tells that call of a lost
+    grant. Only the event loop changes this.
+    """
 
     def __init__(
-        self, thread: object, subject: object, why_lost: Callable[[], FolkmootError | None]
+        self,
+        thread: Caller,
+        subject: object,
+        why_lost: Callable[[], FolkmootError | None],
+        statement: FrameType | None,
     ) -> None:
+        """`statement` is the frame of the code that enters the block."""
         self.thread = thread
         self.subject = subject
         """The async object that identifies the block: a grant's claim, or a topic cursor's
@@ -90,14 +92,8 @@ class Block:
         """Returns the error for calls in the block to raise if its grant is lost, otherwise
         None.
         """
-        self.cleanup: Cleanup | None = None
-        self.job = _current_job()
-        self.generators = _entering_generators()
-        self.is_open = False
-        self.calls: set[Callable[[FolkmootError], None]] = set()
-        """One callback for each call in progress inside the block, which tells that call of a lost
-        grant. Only the event loop uses this set.
-        """
+        self.job = _current_job(thread)
+        self.generators = _entering_generators(statement)
 
 
 class Blocks:
@@ -118,23 +114,28 @@ class Blocks:
 
     def leave(self, block: Block) -> None:
         """Close a block, from any thread. Idempotent."""
-        block.is_open, block.job, block.generators = False, None, []
+        block.is_open, block.job, block.generators = False, None, ()
         if self._in_generators:
             self._in_generators.discard(ref(block))
+        if _ENTERED.get() == (ref(block),):  # spare the next call the search
+            _ENTERED.set(())
 
     def may_enclose(self) -> bool:
         """Return False if the calling code is certainly outside all recorded `with` blocks."""
         return bool(_ENTERED.get() or self._in_generators)
 
-    def enclosing(self, thread: object) -> list[Block]:
+    def enclosing(self, thread: Caller) -> list[Block]:
         """Return the open `with` blocks of grants and cursors that the calling code is inside."""
-        entered = _ENTERED.get()
-        found = _still_open(entered) if entered else []
-        if found:
-            job = _current_job()
-            found = [one for one in found if one.thread is thread and one.job is job]
-        elif entered:
-            _ENTERED.set(())
+        found = []
+        if entered := _ENTERED.get():
+            job = _current_job(thread)
+            found = [
+                block
+                for block in map(call, entered)
+                if block and block.is_open and block.thread is thread and block.job is job
+            ]
+            if not found and not _still_open(entered):
+                _ENTERED.set(())
         if self._in_generators:
             stack = _running_generators()
             others = _still_open(tuple(self._in_generators)) if stack else []
@@ -145,16 +146,16 @@ class Blocks:
 class _Request:
     """Identifies one unit of a thread's work, such as a web request or an executor job.
 
-    `core/client/unreported.py` uses it to report a lost grant to the work that acquired the grant.
+    `client/unreported.py` uses it to report a lost grant to the work that acquired the grant.
     Only the `contextvars` context keeps this object alive.
     """
 
-    def __init__(self, thread: object) -> None:
-        self.origin = thread, _current_job()
+    def __init__(self, thread: Caller) -> None:
+        self.origin = thread, _current_job(thread)
         self.token: Token[object] | None = None
 
 
-def update_request(thread: object, *, is_acquiring: bool = False) -> None:
+def update_request(thread: Caller, *, is_acquiring: bool = False) -> None:
     """Keep `THREAD_REQUEST` pointing at the unit of work, such as a web request, that is running.
 
     A value from another thread or executor job is cleared. If the caller is acquiring a grant, a
@@ -162,7 +163,7 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
     copy.
     """
     found = THREAD_REQUEST.get()
-    if isinstance(found, _Request) and found.origin != (thread, _current_job()):
+    if isinstance(found, _Request) and found.origin != (thread, _current_job(thread)):
         THREAD_REQUEST.set(found := None)
     if is_acquiring:
         request = None
@@ -181,7 +182,7 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
 
 def statement_frame() -> FrameType | None:
     """Return the innermost frame outside `folkmoot.sync`."""
-    frame = _outer_frame()
+    frame = outer_frame()
     while frame is not None and _MODULE_KINDS[frame.f_globals.get("__name__")] is _OWN:
         frame = frame.f_back
     return frame
@@ -191,28 +192,27 @@ def _still_open(blocks: tuple[ref[Block], ...]) -> list[Block]:
     return [block for one in blocks if (block := one()) is not None and block.is_open]
 
 
-_outer_frame: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
-"""Returns the frame one level above the function that calls `_outer_frame()`."""
+outer_frame: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
+"""Returns the frame one level above the function that calls `outer_frame()`."""
 
 
-def _current_job() -> FrameType | None:
-    """Return the frame in which a `ThreadPoolExecutor` runs the current job, if it does."""
-    pool = sys.modules.get("concurrent.futures.thread")
-    if pool is None:
+def _current_job(thread: Caller) -> FrameType | None:
+    """Return the frame in which a `ThreadPoolExecutor` runs the calling thread's job, if any."""
+    if not thread.may_be_pooled or (pool := sys.modules.get("concurrent.futures.thread")) is None:
         return None
-    frame, names = _outer_frame(), vars(pool)
+    frame, names = outer_frame(), vars(pool)
     while frame is not None and frame.f_globals is not names:
         frame = frame.f_back
     return frame
 
 
-def _entering_generators() -> list[FrameType]:
+def _entering_generators(frame: FrameType | None) -> Sequence[FrameType]:
     """Return the frames of the generators that are entering a block, as `@contextmanager` does.
 
-    The search goes up the stack through generators, `__enter__` methods, `contextlib` and this
-    package, and stops at the first other frame.
+    The search goes up the stack from `frame`, through generators, `__enter__` methods, `contextlib`
+    and this package, and stops at the first other frame.
     """
-    found, frame = [], _outer_frame()
+    found = []
     while frame is not None:
         code = frame.f_code
         if code.co_flags & CO_GENERATOR:
@@ -224,7 +224,7 @@ def _entering_generators() -> list[FrameType]:
 
 
 def _running_generators() -> set[FrameType]:
-    found, frame = set(), _outer_frame()
+    found, frame = set(), outer_frame()
     while frame is not None:
         if frame.f_code.co_flags & CO_GENERATOR:
             found.add(frame)

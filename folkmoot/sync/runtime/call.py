@@ -14,10 +14,10 @@ from weakref import ref
 import anyio
 import anyio.lowlevel
 
-from folkmoot.core.client.blocks import ENCLOSING
+from folkmoot.client.blocks import ENCLOSING
+from folkmoot.client.session.loan import DIRECT_CALL
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
-from folkmoot.core.runtime.backend import ON_BEHALF_OF
-from folkmoot.core.session.loan import DIRECT_CALL
+from folkmoot.runtime.backend import ON_BEHALF_OF
 from folkmoot.sync.runtime.blocks import Block
 from folkmoot.sync.runtime.host import Caller, pass_gate
 from folkmoot.sync.runtime.loop_thread import LoopThread, ended_error
@@ -133,10 +133,7 @@ class Call(Generic[R]):
             process = this_process()
             request()
             if process is not this_process():
-                raise UsageError(
-                    f"process {os.getpid()} was forked in a function that process {process.pid} "
-                    "passed to Folkmoot, and cannot return from it: end the child with os._exit()"
-                )
+                raise forked_in_function(process.pid)
         if self.error is not None:
             raise self.error
         value: R = self._value
@@ -178,7 +175,7 @@ class Call(Generic[R]):
         if self.blocks:
             ENCLOSING.set([block.subject for block in self.blocks])
             for block in self.blocks:
-                block.calls.add(self._on_loss)
+                block.calls += (self._on_loss,)
             self._notice_loss()
         try:
             if self._previous_undone is not None:
@@ -213,7 +210,7 @@ class Call(Generic[R]):
         # thread as aware of a loss only if the call raises.
         raises_loss = self._interruption is not None and self.error is not None
         for block in self.blocks:
-            block.calls.discard(self._on_loss)
+            block.calls = tuple(one for one in block.calls if one != self._on_loss)
             if raises_loss and block.cleanup is not None and block.why_lost() is not None:
                 block.cleanup.note_interruption()
         self.blocks = []
@@ -360,3 +357,11 @@ def present_call() -> Call[Any]:
     call = _CURRENT_CALL.get()()
     assert call is not None, "a call lives while its task does"
     return call
+
+
+def forked_in_function(parent_pid: int) -> UsageError:
+    """Return the error for a forked child that returns from a function that Folkmoot has called."""
+    return UsageError(
+        f"process {os.getpid()} was forked in a function that process {parent_pid} "
+        "passed to Folkmoot, and cannot return from it: end the child with os._exit()"
+    )

@@ -19,7 +19,7 @@ from importlib import import_module
 from typing import Any
 from weakref import ref
 
-from folkmoot.core.runtime import native
+from folkmoot.runtime import native
 from folkmoot.sync.runtime.host import Caller, Gate, Host
 
 # gevent ships no type information.

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Any, Protocol
 from weakref import ref
 
-from folkmoot.core.runtime import native
-from folkmoot.system.clocks import monotonic
-from folkmoot.system.signal_masks import signal_mask
+from folkmoot.runtime import native
+from folkmoot.runtime.system.clocks import monotonic
+from folkmoot.runtime.system.signal_masks import signal_mask
 
 SIGNAL_CHECK_S = 0.2
 """How often a waiting main thread wakes, so that Python can run its signal handlers. A signal does
@@ -59,11 +59,13 @@ def pass_gate(gate: Gate, timeout_s: float = math.inf) -> None:
 class Caller:
     """A thread that calls into the event loop."""
 
-    __slots__ = ("__weakref__", "abandoned", "name", "stops", "thread")
+    __slots__ = ("__weakref__", "abandoned", "may_be_pooled", "name", "stops", "thread")
 
     def __init__(self) -> None:
         current = threading.current_thread()
         self.name = current.name
+        self.may_be_pooled = current is not threading.main_thread()
+        """Whether the thread may belong to a `ThreadPoolExecutor`."""
         self.thread = ref(current)
         """A weak reference: since Python 3.14, a finished thread keeps its context variables."""
         self.abandoned: Any = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.runtime import native
+from folkmoot.runtime import native
 from folkmoot.sync.runtime.host import Host
 
 

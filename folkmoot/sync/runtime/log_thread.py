@@ -14,10 +14,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 
-from folkmoot.core.diagnostics import loggers
-from folkmoot.core.runtime import native
+from folkmoot.runtime import loggers, native
+from folkmoot.runtime.system.signal_masks import signal_mask
 from folkmoot.sync.runtime.host import Gate, Host
-from folkmoot.system.signal_masks import signal_mask
 
 WAITING_MAX = 10_000
 """The most log records that can be queued for the handlers. Further records are dropped."""

@@ -14,13 +14,12 @@ from contextlib import suppress
 from importlib import import_module
 from queue import Empty
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError, FolkmootError
-from folkmoot.core.runtime import native, real_time
+from folkmoot.runtime import loggers, native, real_time
+from folkmoot.runtime.system.event_loop import waker
 from folkmoot.sync.direct.lender import Lender
 from folkmoot.sync.runtime.host import Host
 from folkmoot.sync.runtime.log_thread import forward_logs
-from folkmoot.system.event_loop import waker
 
 STOP_WITHIN_S = 2.0
 """How long `stop` waits for the thread."""

@@ -12,9 +12,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from folkmoot.core.client import call_hook
-from folkmoot.core.diagnostics.loggers import client as logger
-from folkmoot.core.runtime import native
+from folkmoot.client import call_hook
+from folkmoot.runtime import native
+from folkmoot.runtime.loggers import client as logger
 from folkmoot.sync.runtime.host import Gate, Host, pass_gate
 from folkmoot.sync.runtime.process import this_process
 

@@ -14,11 +14,11 @@ import sys
 import threading
 from collections.abc import Callable
 
+from folkmoot.runtime.system.processes import at_fork
 from folkmoot.sync.runtime.blocks import Blocks
 from folkmoot.sync.runtime.host import Caller, Host
 from folkmoot.sync.runtime.host_detection import detect_host
 from folkmoot.sync.runtime.loop_thread import LoopThread, ended_error
-from folkmoot.system.processes import at_fork
 
 ON_START: list[Callable[[], None]] = []
 """Called in each process when its event loop has started."""

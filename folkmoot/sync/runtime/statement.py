@@ -26,6 +26,10 @@ F = TypeVar("F", bound=Callable[..., None])
 Undo = list[Callable[[], object]]
 
 
+class Unwatched(Undo):
+    """The result of `unless_left` outside a `with` statement. Its functions never run."""
+
+
 class _Latest(threading.local):
     bound_exit: ref[partial[None]] | None = None
     """The callable that this thread's latest lookup of a `watched` `__exit__` returned."""
@@ -73,11 +77,12 @@ def unless_left(instance: object) -> Undo:
     """
     latest, _LATEST.bound_exit = _LATEST.bound_exit, None
     bound_exit = None if latest is None else latest()
+    if bound_exit is None or bound_exit.args[1] is not instance:
+        return Unwatched()
     undo: Undo = []
-    if bound_exit is not None and bound_exit.args[1] is instance:
-        watcher = _Watcher(bound_exit, _undo)
-        bound_exit.args[2].append(watcher)
-        _WATCHED[watcher] = undo, os.getpid()
+    watcher = _Watcher(bound_exit, _undo)
+    bound_exit.args[2].append(watcher)
+    _WATCHED[watcher] = undo, os.getpid()
     return undo
 
 

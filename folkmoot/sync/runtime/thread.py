@@ -26,8 +26,8 @@ from typing import NoReturn, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
-from folkmoot.core.runtime.backend import running_loop
 from folkmoot.primitives.values.interruption import SafeThread
+from folkmoot.runtime.backend import running_loop
 from folkmoot.sync.runtime.blocks import update_request
 from folkmoot.sync.runtime.call import Call, present_call
 from folkmoot.sync.runtime.host import Caller, Host, pass_gate

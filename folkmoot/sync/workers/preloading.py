@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from folkmoot.core.runtime.reloader import main_stack
+from folkmoot.runtime.reloader import main_stack
 
 
 def is_server_master() -> bool:

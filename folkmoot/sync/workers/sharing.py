@@ -22,11 +22,11 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from folkmoot.api.closing import Closing
 from folkmoot.api.cluster import Cluster as AsyncCluster
-from folkmoot.core.client.driver import CLOSE_TIMEOUT_S
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.client.driver import CLOSE_TIMEOUT_S
+from folkmoot.client.resource import ResourceHandle
+from folkmoot.client.session.claim_states import State
+from folkmoot.client.session.requests import CLOSED, Ending, Request
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
-from folkmoot.core.session.claim_states import State
-from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants.claim import Claim

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import anyio
 
 import folkmoot
-import folkmoot.node
+import folkmoot.server.node
 import folkmoot.sync
 from folkmoot.primitives.messaging import schedule_jobs
 from folkmoot.sync.runtime import thread

@@ -22,9 +22,9 @@ import httpx
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app as cli
-from folkmoot.core.cancellation import shelter
-from folkmoot.core.client import background
-from folkmoot.core.runtime import native
+from folkmoot.client import background
+from folkmoot.runtime import native
+from folkmoot.runtime.cancellation import shelter
 from tests.contracts.grants.runtimes import Tasks, Threads, drive, result
 from tests.contracts.misbehaviour.forms import COMMANDS, FORMS, resource_of
 from tests.contracts.misbehaviour.table import CLOSES, Cell
@@ -95,6 +95,8 @@ class Application:
         elif isinstance(value, folkmoot.Undecodable | dict):
             self.note("got", value)
             value = "first"
+            if self.who == "rival" and self.cell.kind == "queue":
+                await item.release()  # leaving the block would make it a dead letter again
         self.note("began", value)
         if await self.work(item):
             self.note("done", value)

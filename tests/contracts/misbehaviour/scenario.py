@@ -13,7 +13,7 @@ import click
 
 import folkmoot
 from folkmoot.cli import app as cli
-from folkmoot.views.queues import diagnose_queues
+from folkmoot.server.reports.queues import diagnose_queues
 from tests import ROOT
 from tests.contracts.grants.runtimes import Tasks
 from tests.contracts.misbehaviour import table
@@ -166,6 +166,8 @@ class Scenario:
                 self.journal.note("test limit")
             case "calls a timeout":
                 self.journal.note("test timeout")
+            case "restart its process":
+                self.world.kill()
             case "schedule.forget()":
                 await self.resource.forget()
             case "barrier.abort()":

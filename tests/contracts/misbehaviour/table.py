@@ -153,6 +153,10 @@ RULES = [
     ),
     # A live process keeps what it holds.
     ({"kind": "schedule cursor double_barrier", "fault": "hangs"}, _blocked_until(_END)),
+    (
+        {"kind": "schedule cursor double_barrier", "fault": "hangs", "runtime": "threads"},
+        _blocked_until("restart its process"),
+    ),
     ({"kind": "election semaphore lock", "fault": "hangs"}, _blocked_until("folkmoot unlock NAME")),
     ({"form": "campaign.on_lost", "fault": "hangs"}, {"report": "has not returned"}),
     ({"form": "grant.on_lost", "fault": "hangs"}, {"blocks": False, "remedy": None}),

@@ -17,9 +17,9 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli import app as cli
-from folkmoot.core.client import background
+from folkmoot.client import background
+from folkmoot.server.reports import queues
 from folkmoot.testing import Simulation, virtual_time
-from folkmoot.views import queues
 from tests import ROOT
 from tests.contracts.misbehaviour import table
 from tests.contracts.misbehaviour.application import Culprit, Journal

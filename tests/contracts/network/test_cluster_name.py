@@ -3,8 +3,8 @@
 import pytest
 
 import folkmoot
+from folkmoot.client.session.own_cluster import OwnCluster
 from folkmoot.core.errors import OtherCluster
-from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.testing import simulate
 
 

@@ -14,7 +14,7 @@ from anyio.from_thread import start_blocking_portal
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.session.connector import Connector
+from folkmoot.client.session.connector import Connector
 from folkmoot.settings.certificates import issue, make_authority
 from tests.support.core.lone_node import over_tcp
 from tests.support.network.loopback import black_hole, mock_getaddrinfo

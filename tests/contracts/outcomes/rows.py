@@ -4,9 +4,9 @@ import asyncio
 import io
 
 import folkmoot
-from folkmoot.cli.contents.import_source import Source
-from folkmoot.cli.contents.import_spool import open_spool
-from folkmoot.cli.contents.importing import Import
+from folkmoot.cli.contents.transfer.importing import Import
+from folkmoot.cli.contents.transfer.readers.source import Source
+from folkmoot.cli.contents.transfer.spool import open_spool
 from folkmoot.primitives.locking.rate_limiter_machine import GRANTED
 from tests.contracts.outcomes import data_rows
 from tests.contracts.outcomes.cell import Row

@@ -90,4 +90,5 @@ def test_every_call_that_writes_has_a_row():
         and not re.search("ReadOptions|consistency", str(inspect.signature(method)))
     }
     covered = {re.match(r"[\w.]+", row.name)[0] for row in ROWS}
+    covered |= {re.sub(r"\w+(?=\.reset_settings)", "Configurable", name) for name in covered}
     assert calls - covered == {name for names in NO_ROW.values() for name in names.split()}

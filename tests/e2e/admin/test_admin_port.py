@@ -13,8 +13,9 @@ import pytest
 from anyio.abc import SocketStream
 
 import folkmoot
-from folkmoot.admin import AdminApp, HttpServer, http
-from folkmoot.core.server.server import Server
+from folkmoot.admin import AdminApp, HttpServer
+from folkmoot.server.admin import http
+from folkmoot.server.server import Server
 from tests.support.transport.world import expect_closed, pass_turns, raw_connection
 
 
@@ -127,7 +128,7 @@ async def test_a_connection_that_arrives_during_a_close_is_closed(turns):
 
 async def test_too_many_requests(node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch) -> None:
     for limit, status in (0, 503), (1, 200), (1, 200):  # each gives its place back
-        monkeypatch.setattr("folkmoot.admin.app.REQUESTS_MAX", limit)
+        monkeypatch.setattr("folkmoot.server.admin.app.REQUESTS_MAX", limit)
         assert (await say(node.admin_url, "GET /metrics"))[0] == status
 
 

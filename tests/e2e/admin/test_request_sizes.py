@@ -7,8 +7,8 @@ from http.client import HTTPSConnection
 import anyio
 import pytest
 
-from folkmoot.admin import http
 from folkmoot.cli.local.processes import local_cluster
+from folkmoot.server.admin import http
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from tests.support.cli.secure import running

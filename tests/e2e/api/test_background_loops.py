@@ -23,12 +23,12 @@ import folkmoot
 import folkmoot.sync
 from folkmoot import ClosedError, OtherCluster, Overloaded, PermissionDenied
 from folkmoot.api.detached_grants import keep_renewing
-from folkmoot.core.client import background
+from folkmoot.client import background
 from folkmoot.core.diagnostics import reminder
 from folkmoot.integrations import celery as beat_module
 from folkmoot.integrations.apscheduler import only_one
-from folkmoot.node import Node
 from folkmoot.primitives.grants.lease_state import _Background
+from folkmoot.server.node import Node
 from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
 from tests.support.sync.interruptions import started as in_thread
@@ -221,8 +221,8 @@ class Rig:
         self.is_stopping, self.refusal, self.refused = False, None, 0
         enter = Node.__aenter__
         patch.setattr(Node, "__aenter__", lambda node: enter(vars(self).setdefault("node", node)))
-        patch.setattr("folkmoot.core.session.retry._FIRST_SLOW_DELAY_S", 0.02)
-        patch.setattr("folkmoot.core.session.retry.FIRST_DELAY_S", 0.02)
+        patch.setattr("folkmoot.client.session.retry._FIRST_SLOW_DELAY_S", 0.02)
+        patch.setattr("folkmoot.client.session.retry.FIRST_DELAY_S", 0.02)
         self.cluster = folkmoot.sync.open("memory://").start()
         self.cluster.wait_ready()
         self.client = self.cluster._async.client

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot.core.errors import DirectoryLocked
-from folkmoot.core.storage.disk.directory_lock import DirectoryLock
+from folkmoot.server.storage.disk.directory_lock import DirectoryLock
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 

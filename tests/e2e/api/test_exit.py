@@ -287,7 +287,7 @@ def test_the_exit_waits_for_the_finalizers_of_a_failed_function(store, name):
 
 def test_the_exit_does_not_wait_for_a_failure_that_is_not_being_freed(store):
     text = """
-        import folkmoot.core.client.deadline as deadline
+        import folkmoot.client.deadline as deadline
         import anyio
         async def back_off(retry, error):
             done.set()
@@ -295,7 +295,7 @@ def test_the_exit_does_not_wait_for_a_failure_that_is_not_being_freed(store):
         def overloaded(job):
             raise folkmoot.Overloaded("busy")
         deadline.Retry.after = back_off
-        folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 60
+        folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S = 60
         threading.Thread(target=queue.run, args=[overloaded], daemon=True).start()
         done.wait()
         """
@@ -305,7 +305,7 @@ def test_the_exit_does_not_wait_for_a_failure_that_is_not_being_freed(store):
 
 def test_the_exit_gives_up_on_a_stuck_finalizer_with_a_warning(store):
     text = """
-        folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.3
+        folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.3
         def rows():
             try:
                 yield

@@ -17,8 +17,8 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Registry
-from folkmoot.node import Node
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.server.node import Node
 from tests.support.core.scratch import SMALL, Log
 from tests.support.wire import members
 

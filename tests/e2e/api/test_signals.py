@@ -12,7 +12,7 @@ PRELUDE = """
 import logging, os, re, signal, subprocess, sys, threading, time
 from pathlib import Path
 import folkmoot.sync
-from folkmoot.core.runtime import native
+from folkmoot.runtime import native
 
 signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGUSR2])
 cluster = folkmoot.sync.open(sys.argv[1])

@@ -11,10 +11,10 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.replay_cost import replay_limit_us
-from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
-from folkmoot.core.storage.backups.live_copy import current_manifest
-from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.server.member_loop import MemberLoop
+from folkmoot.server.storage.backups.live_copy import current_manifest
+from folkmoot.server.storage.disk.files import DirectoryFiles
 from tests.support.cli.runner import cli
 from tests.support.core.shelf import Shelf
 from tests.support.polling import wait_until
@@ -103,7 +103,7 @@ def as_if_killed(monkeypatch):
 def test_the_log_stays_bounded_through_many_short_runs_of_a_server(
     data, machines, end, monkeypatch
 ):
-    monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
+    monkeypatch.setattr("folkmoot.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
     for _ in range(12):
         with (
             as_if_killed(monkeypatch) as freeze_upkeep,
@@ -127,7 +127,7 @@ def test_encrypted_starts_add_no_files(data, machines, tmp_path, monkeypatch):
 
 
 def test_killed_scripts_finish_encrypting_a_directory(data, tmp_path, monkeypatch):
-    monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
+    monkeypatch.setattr("folkmoot.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
     with folkmoot.sync.open(data) as cluster:
         rewrite_prices(cluster)
     cli(["keyring", "init", tmp_path / "keys"])

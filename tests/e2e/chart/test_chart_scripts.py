@@ -84,3 +84,13 @@ def test_old_backups_are_deleted_only_after_a_successful_one(scripts, volume):
     assert run(scripts["backup"], volume).returncode == 0
     (saved,) = set(os.listdir(volume)) - old
     assert set(os.listdir(volume)) == {*kept, saved}
+
+
+def test_a_sole_server_creates_its_cluster_only_once(scripts, volume):
+    def creates(**variables):
+        return "ran server --create" in run(scripts["folkmoot"], volume, **variables).stdout
+
+    assert creates()
+    assert not creates(BEGUN="true")
+    (volume / "data/MANIFEST").touch()
+    assert not creates()

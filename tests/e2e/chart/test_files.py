@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.core.server.server import STOP_TIMEOUT_S
+from folkmoot.server.server import STOP_TIMEOUT_S
 from tools import deploy_files as files
 
 

@@ -13,7 +13,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core.config import JoinConfig, Member, NodeConfig, StorageConfig
-from folkmoot.offline.trial_process import TrialRequest
+from folkmoot.server.offline.trial_process import TrialRequest
 from tests import ROOT
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.processes import run_python
@@ -166,7 +166,7 @@ def test_output_of_a_machine_stays_out_of_the_results(noisy):
 def test_a_slow_machine_passes_with_one_warning(noisy):
     done = noisy(
         "log check data",
-        "import folkmoot.core.server.hangs.watch as w; w.WARN_S = 0; time.sleep(1.5)",
+        "import folkmoot.server.hangs.watch as w; w.WARN_S = 0; time.sleep(1.5)",
     )
     assert (done.returncode, done.stderr.count("Noisy.add has not returned")) == (0, 1)
 

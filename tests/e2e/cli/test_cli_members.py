@@ -79,6 +79,23 @@ def operator(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> Iterator[Oper
         yield Operator(servers, capfd)
 
 
+def test_a_reader_that_the_leader_cannot_reach_is_reported(operator: Operator) -> None:
+    operator.begin()
+    elsewhere = operator.servers.peer[3]
+    operator.servers.start(2, "--reader", "--set", f"peer_listen={elsewhere}")
+    done = operator.run("--timeout", "3", "member", "add", operator.address(2), "--reader")
+    assert done.code == ExitCode.OUTCOME_UNKNOWN
+    assert f"the leader cannot reach it at {operator.servers.peer[2]}" in done.err
+    assert "folkmoot member remove 2" in done.err
+
+
+def test_a_reader_is_added(operator: Operator) -> None:
+    operator.begin()
+    operator.servers.start(2, "--reader")
+    operator.does("member", "add", operator.address(2), "--reader")
+    assert operator.parts() == {1: "voter", 2: "learner"}
+
+
 @pytest.mark.rotating
 def test_members_come_change_their_parts_and_go(operator: Operator) -> None:
     servers = operator.servers

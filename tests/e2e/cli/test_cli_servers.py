@@ -211,6 +211,8 @@ def test_status_names_the_address_that_does_not_answer() -> None:
 def layout(directory: Path, nodes: int = 1) -> Path:
     members = plan(nodes, 0)
     write_layout(directory, members)
+    if nodes == 1:
+        assert run("server", f"--config={directory}/node-1.toml", "--create").returncode == 0
     return directory / "node-1.toml"
 
 
@@ -435,7 +437,7 @@ def test_an_address_in_use_is_told(tmp_path: Path) -> None:
         text = config.read_text().replace('"node-1"', '"other"')
         other = tmp_path / "other.toml"
         other.write_text(text)
-        second = run("server", "--config", str(other))
+        second = run("server", "--config", str(other), "--create")
     assert second.returncode == ExitCode.CANNOT_START, second.stderr
     assert "Address already in use" in second.stderr
     assert "Traceback" not in second.stderr
@@ -485,7 +487,7 @@ def test_a_machine_of_ones_own_is_loaded_or_refused_by_name(tmp_path: Path) -> N
         member = f"1=127.0.0.1:{ports[0]},127.0.0.1:{ports[1]}"
         return run(
             *("server", "--node-id", "1", "--data-dir", str(tmp_path / "data")),
-            *("--member", member, "--machine", machine),
+            *("--member", member, "--machine", machine, "--create"),
         )
 
     for machine, why in (

@@ -178,7 +178,7 @@ async def test_a_slow_operation_is_logged_with_its_cause(
         one = cluster.client.resource("x", "sluggish")
         await one.command("work", 0.0)
         if cause == "writing":
-            monkeypatch.setattr("folkmoot.system.disk.sync_data", lambda _: time.sleep(0.4))
+            monkeypatch.setattr("folkmoot.runtime.system.disk.sync_data", lambda _: time.sleep(0.4))
         for _ in range(2):  # the second sync is the worker thread's
             caplog.clear()
             await (

@@ -10,8 +10,8 @@ from anyio.from_thread import start_blocking_portal
 import folkmoot.sync
 from folkmoot import Node, NodeConfig
 from folkmoot.cli.local.processes import free_ports
-from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.primitives.maps import _map_compaction
+from folkmoot.server.storage.disk.scratch_copy import OverlayFiles
 from tests.support.cli.runner import cli
 
 LIVE = {f"customer {number}": "x" * 100 for number in range(200)}

@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -25,11 +26,16 @@ STEP = "sh -c 'echo $$ > step; exec sleep 60'"
         STEP,
         pytest.param(f"timeout 60 {STEP}", marks=on_linux),
         pytest.param('setsid -w sh -c "sleep 3; echo \\$\\$ > step; sleep 60"', marks=on_linux),
+        pytest.param(f"setsid -w {STEP}", marks=on_linux),
     ],
-    ids=["same group", "new group", "new session"],
+    ids=["same group", "new group", "older session", "new session"],
 )
 def test_the_steps_of_a_killed_command_end(url, tmp_path, step, kill):
-    daemon = "setsid -f sh -c 'echo $$ > daemon; exec sleep 60'" if sys.platform == "linux" else ":"
+    # The supervisor has seen the daemon by the time that it starts a worker in a further session.
+    worker = "sh -c 'echo $$ > worker; exec sleep 60'"
+    (tmp_path / "serve").write_text(f"echo $$ > daemon; sleep 2.5; setsid -w {worker}; :")
+    daemon = "setsid -f sh serve; until [ -s worker ]; do sleep 0.05; done"
+    daemon = daemon if sys.platform == "linux" else ":"
     command = [*PROGRAM, "--url", url, "lock", tmp_path.name, "sh", "-c", f"{daemon}; {step}; :"]
 
     def pid_in(name):
@@ -44,8 +50,10 @@ def test_the_steps_of_a_killed_command_end(url, tmp_path, step, kill):
             kill(supervisor.pid, signal.SIGKILL)
     wait_until(lambda: not is_running(pid))
     if sys.platform == "linux":
+        time.sleep(0.3)  # the processes are killed one after another
         assert is_running(pid_in("daemon"))
-        os.kill(pid_in("daemon"), signal.SIGKILL)
+        assert is_running(pid_in("worker"))
+        os.kill(pid_in("worker"), signal.SIGKILL)
 
 
 def nested(url, line):

@@ -53,7 +53,7 @@ def test_a_message_of_a_cursor_that_was_lost_and_claimed_anew_is_fenced() -> Non
 
 
 def test_a_member_whose_name_cannot_be_encoded_is_only_unreachable() -> None:
-    with pytest.raises(ConnectionLost, match="no valid host name"):
+    with pytest.raises(ConnectionLost, match="not a valid host name"):
         anyio.run(lambda: ask("é" * 70 + ":7400", "status", timeout_s=5))
 
 

@@ -11,15 +11,14 @@ import pytest
 from folkmoot.core.config import JoinConfig, Member, NodeConfig
 from folkmoot.core.errors import ConfigError, NotAMember, StorageError
 from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.server import joining
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.metadata.hard_state import HardStateFile
 from folkmoot.core.types import NodeId
-from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
-from folkmoot.transport.codec import pack
+from folkmoot.server import joining
+from folkmoot.server.node import Node
+from folkmoot.server.storage.metadata.hard_state import HardStateFile
 from folkmoot.transport.memory import MemoryTransport
 from tests.support.core.sample_machines import Account, Swapped
 from tests.support.nodes import (
@@ -33,6 +32,7 @@ from tests.support.nodes import (
     voters,
 )
 from tests.support.polling import until
+from tests.support.storage.faulty_files import FaultyFiles
 
 __all__ = ["machines"]  # fixtures
 
@@ -69,7 +69,7 @@ async def test_a_cluster_that_was_embedded_dials_only_real_addresses(
         config = config_of(number, join)
         return attrs.evolve(config, peer_address=address) if number == 1 else config
 
-    machines.disks[1] = MemoryFiles()
+    machines.disks[1] = FaultyFiles()
     async with (
         MemoryTransport(machines.network, "m1") as transport,
         Node(NodeConfig(), transport=transport, files=machines.disks[1]) as embedded,
@@ -218,7 +218,7 @@ async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Mem
     second = await machines.start(2, "m1:2")
     third = await machines.start(3, "m1:2")
     await until(lambda: has_settled(first, [1, 2, 3]))
-    machines.disks[9] = MemoryFiles(machines.disks[2].contents())  # type: ignore[attr-defined]
+    machines.disks[9] = FaultyFiles(machines.disks[2].contents())  # type: ignore[attr-defined]
     copy = await machines.start(9)
     await copy.wait_stopped()
     assert "member 2 is running already" in str(copy.failed)
@@ -273,7 +273,7 @@ async def test_a_server_that_names_only_itself_or_cannot_listen_does_not_join(
     await until(lambda: first.status()["role"] == "leader")
     async with MemoryTransport(machines.network, "m2") as transport:
         itself = Node(
-            config_of(2, JoinConfig(addresses="m2:2")), transport=transport, files=MemoryFiles()
+            config_of(2, JoinConfig(addresses="m2:2")), transport=transport, files=FaultyFiles()
         )
         with pytest.raises(ConfigError, match="names only this server itself"):
             async with itself:
@@ -281,7 +281,7 @@ async def test_a_server_that_names_only_itself_or_cannot_listen_does_not_join(
         taken = config_of(2, JoinConfig(addresses="m1:2"))
         taken = attrs.evolve(taken, client_listen="m1:2")
         with pytest.raises(ConfigError, match="cannot listen on m1:2"):
-            async with Node(taken, transport=transport, files=MemoryFiles()):
+            async with Node(taken, transport=transport, files=FaultyFiles()):
                 pass
     assert voters(first) == [1]
     assert len(first.status()["members"]) == 1
@@ -297,7 +297,7 @@ async def test_the_last_of_a_moved_cluster_starts_although_another_one_is_where_
     await until(lambda: remove([first, second], 1))
     await until(lambda: has_settled(second, [2]) and 1 not in machines.scopes)
     await machines.stop(2)
-    machines.disks[1] = MemoryFiles()
+    machines.disks[1] = FaultyFiles()
     another = await machines.start(1)
     await until(lambda: another.status()["role"] == "leader")
     second = await machines.start(2, "m1:2")

@@ -4,9 +4,9 @@ import anyio
 
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.replica.membership import lifecycle
-from folkmoot.core.storage.disk.memory import MemoryFiles
 from tests.support.nodes import QUICK, has_settled, machines, remove
 from tests.support.polling import until
+from tests.support.storage.faulty_files import FaultyFiles
 
 __all__ = ["machines"]
 
@@ -16,7 +16,7 @@ async def three_without_the_third(machines):
     nodes += [await machines.start(number, "m1:2") for number in (2, 3)]
     await until(lambda: has_settled(nodes[0], [1, 2, 3]))
     await machines.stop(3)
-    machines.disks[3] = MemoryFiles()
+    machines.disks[3] = FaultyFiles()
     return nodes[:2]
 
 
@@ -38,7 +38,7 @@ async def test_all_initial_members_report_a_claim_on_one_of_them(machines, monke
 
     async def start(one):
         number = one.node_id + 2
-        machines.disks[number] = MemoryFiles()
+        machines.disks[number] = FaultyFiles()
         config = NodeConfig(node_id=one.node_id, members=listed, raft=QUICK)
         return await machines.tasks.start(machines._run, number, config)
 

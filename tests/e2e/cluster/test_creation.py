@@ -1,4 +1,4 @@
-"""A server with --address alone begins a cluster only when it is told to."""
+"""A server that knows of no other begins a cluster only when it is told to."""
 
 import subprocess
 
@@ -9,10 +9,10 @@ from folkmoot.cli.local.processes import free_ports
 from tests.support.cli.secure import PROGRAM
 
 
-@pytest.fixture
-def command(tmp_path):
+@pytest.fixture(params=["--address=", "--member=1="])
+def command(tmp_path, request):
     address = "127.0.0.1:{},127.0.0.1:{}".format(*free_ports(2))
-    return [*PROGRAM, "server", "--data-dir", str(tmp_path / "data"), "--address", address]
+    return [*PROGRAM, "server", "--data-dir", str(tmp_path / "data"), request.param + address]
 
 
 def run(*words):
@@ -40,5 +40,5 @@ def test_create_works_once_and_exits(command):
 
 
 def test_create_excludes_join(command):
-    code, error = run(*command, "--create", "--join", command[-1].partition(",")[0])
-    assert (code, "--create needs --address" in error) == (2, True)
+    code, error = run(*command, "--create", "--join", command[-1].partition(",")[2])
+    assert (code, "--create is for a server" in error) == (2, True)

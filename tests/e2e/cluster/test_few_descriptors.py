@@ -32,6 +32,7 @@ def test_idle_connections_do_not_stop_a_server(tmp_path: Path) -> None:
     arguments = ["--node-id", "1", "--data-dir", str(tmp_path / "data"), "--member", member]
     limited = ["sh", "-c", 'ulimit -Sn 50; ulimit -Hn 100; exec "$@"', "sh"]
     command = [*limited, *PROGRAM, "server", *arguments, *settings]
+    subprocess.run([*command, "--create"], check=True)
     with contextlib.ExitStack() as idle:
         server = subprocess.Popen(command, stderr=subprocess.DEVNULL)
         idle.callback(server.wait, 20)

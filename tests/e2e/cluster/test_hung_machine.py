@@ -12,7 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.server.outcomes import check
+from folkmoot.server.outcomes import check
 from folkmoot.shared.layout import Layout
 from tests import ROOT
 from tests.support.cli.program import run

@@ -21,9 +21,9 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.client.client import Client
-from folkmoot.core.server.hangs.limit import CallLimit
+from folkmoot.client.client import Client
 from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.server.hangs.limit import CallLimit
 from folkmoot.shared.layout import Layout
 from tests import ROOT
 from tests.support.nodes import Nodes

@@ -19,7 +19,7 @@ from folkmoot.cli.common.server_questions import Expected
 from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import ConnectionLost, OtherCluster
-from folkmoot.core.server import joining
+from folkmoot.server import joining
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.fakes import answer
 

@@ -11,13 +11,13 @@ import folkmoot
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import NotAMember, StorageError
 from folkmoot.core.replica.membership import lifecycle
-from folkmoot.core.server.joining import identity_of
-from folkmoot.core.server.stored_members import check_owner
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.log_store import LogStore
+from folkmoot.server.joining import identity_of
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.stored_members import check_owner
 from tests.support.cli.runner import cli
 from tests.support.nodes import QUICK, Nodes, has_settled
 from tests.support.polling import until
+from tests.support.storage.faulty_files import FaultyFiles
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ async def test_the_survivor_starts_although_its_join_address_is_an_old_member(no
 def test_an_unfinished_join_under_another_hosts_id_continues_only_with_join(nodes):
     answer = {"levels": {}, "limits": {}, "cluster": "default", "succeeds": []}
     identity = identity_of(answer | {"node_id": 2, "cluster_id": b"c" * 16}, b"d" * 16)
-    files, config = MemoryFiles(), nodes.node(3).config
+    files, config = FaultyFiles(), nodes.node(3).config
     LogStore.open(files, config.storage, identity).close()
     check_owner(files, nodes.node(3, join=joining(nodes, 1)).config, identity)
     with pytest.raises(StorageError, match="pass --join again"):
@@ -101,7 +101,7 @@ def test_an_unfinished_join_under_another_hosts_id_continues_only_with_join(node
 
 
 async def test_a_client_is_told_of_lost_writes_and_keeps_its_url(nodes, caplog, monkeypatch):
-    monkeypatch.setattr("folkmoot.core.client.connections.POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr("folkmoot.client.driver._POLL_INTERVAL_S", 0.01)
 
     def events():
         return [getattr(one, "folkmoot_event", "") for one in caplog.records]

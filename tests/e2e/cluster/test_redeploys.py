@@ -23,7 +23,7 @@ WORKER = f"""
 import asyncio, os, signal, sys, time
 import folkmoot, folkmoot.sync
 url, form = sys.argv[1:]
-folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.5
+folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.5
 OPTIONS = dict(concurrency=3, ttl=3, grace=2)
 
 def note(event, number):

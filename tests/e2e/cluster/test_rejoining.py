@@ -10,11 +10,11 @@ from folkmoot.core.config import JoinConfig, StorageConfig
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.replica.membership import changes
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.metadata.hard_state import HardStateFile
-from folkmoot.node import Node
-from folkmoot.offline.verification import verify_directory
 from folkmoot.primitives.data.counter import Counter
+from folkmoot.server.node import Node
+from folkmoot.server.offline.verification import verify_directory
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.storage.metadata.hard_state import HardStateFile
 from folkmoot.transport.memory import MemoryTransport
 from tests.support.nodes import (
     abandon,

@@ -27,6 +27,32 @@ async def test_a_program_that_is_told_to_stop_releases_its_lock() -> None:
             assert (await lock.acquire_nowait()).held
 
 
+def test_a_leader_that_takes_its_own_lock_before_it_resigns_finishes_its_step():
+    program = """if True:
+        import asyncio, signal, folkmoot
+
+        async def main():
+            stopping, busy = asyncio.Event(), asyncio.Lock()
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+
+            async def lead(term):
+                async with busy:
+                    signal.raise_signal(signal.SIGTERM)
+                    await asyncio.sleep(0.1)
+                    print("finished")
+                await asyncio.sleep(60)
+
+            async with folkmoot.open("memory://") as cluster:
+                async with cluster.election("reporter").campaign(on_elected=lead):
+                    await stopping.wait()
+                    await busy.acquire()
+
+        asyncio.run(main())
+    """
+    done = run_python("-c", program, timeout=30)
+    assert (done.returncode, done.stdout) == (0, "finished\n")
+
+
 def test_a_signal_inside_a_background_task_ends_a_starting_server_cleanly(tmp_path):
     program = """if True:
         import signal

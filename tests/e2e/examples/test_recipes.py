@@ -13,7 +13,23 @@ from tests import ROOT
 
 PAGE = (ROOT / "docs" / "recipes.md").read_text()
 NIGHT = PAGE.partition("\n## Once per night")[2].partition("\n## ")[0]
-CRONTAB, SCRIPT, PROGRAM, MARK_FIRST = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
+CRONTAB, SCRIPT, MARK_FIRST = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
+PROGRAM = """
+import datetime
+import anyio
+import folkmoot
+
+async def main():
+    night = datetime.date.today().isoformat()
+    async with folkmoot.open() as cluster:
+        nights = cluster.map("nights of the program")
+        async with cluster.lock("nightly") as held:
+            if not await nights.contains(night):
+                print("the report of", night)
+                await nights.set(night, "done", ttl=datetime.timedelta(days=7), fence=held)
+
+anyio.run(main)
+"""
 
 
 @pytest.fixture
@@ -65,10 +81,9 @@ def test_with_the_mark_first_it_is_begun_once(tmp_path: Path, environment: dict[
 
 
 def test_the_program_does_the_same(url: str) -> None:
-    program = PROGRAM.replace('"nights"', '"nights of the program"')
     machines = [
         subprocess.Popen(
-            [sys.executable, "-c", program],
+            [sys.executable, "-c", PROGRAM],
             env={**os.environ, "FOLKMOOT_URL": url},
             stdout=subprocess.PIPE,
             text=True,

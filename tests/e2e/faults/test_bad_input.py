@@ -16,7 +16,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.replica.membership import lifecycle as standing
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.core.sample_machines import Novelty
 from tests.support.polling import until

@@ -22,15 +22,15 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.errors import DirectoryLocked, StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.state.machine import Context, Machine, command
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.processes import run_python
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
@@ -67,7 +67,7 @@ async def test_two_processes_on_one_directory_the_second_is_told_who_holds_it(
 async def test_bug_f2_a_failed_write_or_fsync_stops_the_server_before_it_acknowledges(
     operation: str,
 ) -> None:
-    files = MemoryFiles()
+    files = FaultyFiles()
     acknowledged = 0
     with pytest.raises(StorageError):  # noqa: PT012
         async with (
@@ -135,8 +135,8 @@ FILL_THE_DISK = """
 import sys
 import anyio, folkmoot
 from folkmoot.core.config import NodeConfig, StorageConfig
-from folkmoot.core.client.client import Client
-from folkmoot.node import Node
+from folkmoot.client.client import Client
+from folkmoot.server.node import Node
 
 async def main():
     storage = StorageConfig(segment_bytes=1 << 20, reserve_bytes=0)  # it is to fill up
@@ -300,7 +300,7 @@ async def test_an_error_that_other_servers_may_not_have_had_stops_the_server() -
 
 async def test_storage_full_is_told_apart() -> None:
     """Another program takes the space between a measurement and the write."""
-    files = MemoryFiles()
+    files = FaultyFiles()
     storage = StorageConfig(segment_bytes=1 << 20, reserve_bytes=0)
     files.capacity_bytes, files.free_bytes = 3 << 20, lambda: 1 << 40
     with pytest.raises(StorageFull):  # noqa: PT012

@@ -19,9 +19,9 @@ import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.snapshot import compaction_policy
-from folkmoot.core.storage.disk import guarded
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.node import Node
+from folkmoot.server.node import Node
+from folkmoot.server.storage.disk import guarded
+from folkmoot.server.storage.disk.files import DirectoryFiles
 from tests.e2e.shared.machines import Tally
 from tests.support.cli.runner import cli
 from tests.support.monitoring import is_whole

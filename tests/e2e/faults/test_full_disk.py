@@ -24,10 +24,10 @@ from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.tmpfs import tmpfs
 from tests.support.wire import members
 
@@ -90,7 +90,7 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING, "folkmoot.server")
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 3 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
     async with Node(config, files=files) as node:
@@ -151,7 +151,7 @@ async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_
     """Reproduces a disk that stayed low for ever: what filled it was held for a cursor, and who
     came to acknowledge it was refused.
     """
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 4 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
     async with Node(config, files=files) as node:
@@ -181,7 +181,7 @@ async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_
 
 @pytest.mark.usefixtures("prompt_compactions")
 async def test_the_jobs_that_filled_the_disk_can_be_taken() -> None:
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 4 << 20
     async with (
         Node(NodeConfig(members=members(1), storage=STORAGE), files=files) as node,
@@ -201,7 +201,7 @@ async def test_all_that_reads_goes_on_while_the_disk_is_low() -> None:
     """Reproduces `items` that failed with StorageFull just when one asks what to delete: what is
     longer than a page is read behind a subscription.
     """
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 3 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
     async with (
@@ -250,7 +250,7 @@ async def read_everything(cluster: folkmoot.Cluster, map_name: str, topic_name: 
 @pytest.mark.usefixtures("prompt_compactions")
 async def test_clearing_a_map_frees_a_full_disk_for_new_writes() -> None:
     """Nobody gives the disk more room: a clear is enough, though nothing fills a segment then."""
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 4 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
     async with Node(config, files=files) as node:
@@ -272,7 +272,7 @@ async def test_clearing_a_map_frees_a_full_disk_for_new_writes() -> None:
 async def test_a_large_record_does_not_take_the_space_of_the_log():
     free_after_writes = []
 
-    class Watched(MemoryFiles):
+    class Watched(FaultyFiles):
         def write(self, name, offset, data):
             super().write(name, offset, data)
             free_after_writes.append(self.free_bytes())
@@ -338,7 +338,7 @@ async def test_a_release_among_many_writers_gets_through(
     tmp_path: Path,
 ) -> None:
     """The writers keep the session's frames full of commands that are refused."""
-    files = MemoryFiles()
+    files = FaultyFiles()
     files.capacity_bytes = 3 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
 

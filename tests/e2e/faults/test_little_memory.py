@@ -37,6 +37,8 @@ def little_server(directory: Path, port: int) -> Iterator[None]:
     ]
     # Else the C library sets 64 MiB of addresses aside for each thread.
     environment = {**os.environ, "MALLOC_ARENA_MAX": "1"}
+    if not (directory / "MANIFEST").exists():
+        subprocess.run([*command, "--create"], check=True, env=environment)
     server = subprocess.Popen(command, stderr=subprocess.DEVNULL, env=environment)
     try:
         yield

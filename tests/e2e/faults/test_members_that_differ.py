@@ -12,8 +12,8 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.core.state.machine_faults import MachineMissing, Outvoted
-from folkmoot.core.storage.metadata.known_faults import NAME
-from folkmoot.node import Node
+from folkmoot.server.node import Node
+from folkmoot.server.storage.metadata.known_faults import NAME
 from tests.support.core.sample_machines import Novelty
 from tests.support.nodes import Nodes
 from tests.support.polling import until

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.types import ConnectionState
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from tests.support.network.proxy import relay
 from tests.support.wire import members
 

@@ -9,6 +9,7 @@ import time
 import pytest
 
 import folkmoot.sync
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses shared://")
 
@@ -73,5 +74,43 @@ def test_a_reloaders_parent_does_not_lead(command, leaders, tmp_path):
             for name in ("job", "scheduler"):
                 election = cluster.election(name).describe()
                 assert (election.leader.client, election.waiting) == (leaders[-1], 0)
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+
+
+CALLBACK = """
+import os, threading, flask, folkmoot.sync
+
+role = "child" if "WERKZEUG_RUN_MAIN" in os.environ else "first"
+cluster, is_loaded = folkmoot.sync.open(), threading.Event()
+
+def changed(_):
+    cluster.set("ran").add(f"{role} {'later' if is_loaded.is_set() else 'at import'}")
+    is_loaded.set()
+
+cluster.value("flag").on_change(changed, initial=True)
+is_loaded.wait()
+app = flask.Flask(__name__)
+if __name__ == "__main__":
+    app.run(debug=True, port=0)
+"""
+
+
+@pytest.mark.parametrize("command", ["-m flask run --port 0 --debug", "app.py"])
+def test_a_callback_ends_once_its_process_runs_a_reloader(command, tmp_path):
+    (tmp_path / "app.py").write_text(CALLBACK)
+    url = f"shared://{tmp_path}/data"
+    arguments, env = [sys.executable, *command.split()], {**os.environ, "FOLKMOOT_URL": url}
+    with (
+        folkmoot.sync.open(url) as cluster,
+        subprocess.Popen(arguments, cwd=tmp_path, env=env, start_new_session=True) as server,
+    ):
+        try:
+            ran = cluster.set("ran")
+            wait_until(lambda: ran.contains("child at import"))
+            cluster.value("flag").set(1)
+            wait_until(lambda: ran.contains("child later"))
+            time.sleep(0.3)
+            assert ran.elements() == ["child at import", "child later", "first at import"]
         finally:
             os.killpg(server.pid, signal.SIGKILL)

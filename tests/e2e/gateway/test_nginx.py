@@ -1,4 +1,4 @@
-"""The nginx configuration in the manual works in front of two gateways."""
+"""The supplied nginx configuration works in front of two gateways."""
 
 import shutil
 from contextlib import AsyncExitStack

@@ -16,7 +16,7 @@ import folkmoot
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.diagnostics.audit import Audited
-from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
+from folkmoot.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
 from folkmoot.settings import certificates
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.processes import run_python

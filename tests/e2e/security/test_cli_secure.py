@@ -85,8 +85,8 @@ def test_no_command_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Pa
     for line, code, said in [
         ("status", ExitCode.USAGE, "needs a certificate"),
         (f"{server} --join {cluster.url}", ExitCode.USAGE, "pass --tls DIR"),
-        (server, ExitCode.CANNOT_START, "tls.insecure = true"),
-        (f"{server} --insecure", ExitCode.CANNOT_START, "WARNING TLS is not configured"),
+        (f"{server} --create", ExitCode.CANNOT_START, "tls.insecure = true"),
+        (f"{server} --create --insecure", ExitCode.CANNOT_START, "WARNING TLS is not configured"),
     ]:
         assert said in run(cluster.url, line, code, **without)
 

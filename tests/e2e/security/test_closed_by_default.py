@@ -19,13 +19,13 @@ import folkmoot
 from folkmoot import Node, NodeConfig
 from folkmoot.cli.local.processes import free_ports, plan
 from folkmoot.core.config import AdminConfig, JoinConfig, StorageConfig, TlsConfig
+from folkmoot.core.protocol.address import parse_address
 from folkmoot.core.replica.membership import lifecycle
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
+from folkmoot.runtime.system import local_users
+from folkmoot.runtime.system.local_users import LocalUsers
 from folkmoot.settings import certificates
-from folkmoot.system import local_users
-from folkmoot.system.local_users import LocalUsers
-from folkmoot.transport.address import parse_address
 from tests.support.cli.runner import cli
 from tests.support.cli.secure import PROGRAM
 from tests.support.polling import until

@@ -30,10 +30,10 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
-from folkmoot.core.server import incoming_links
-from folkmoot.node import Node
+from folkmoot.runtime.system.descriptors import raise_limit
+from folkmoot.server import incoming_links
+from folkmoot.server.node import Node
 from folkmoot.settings import certificates
-from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.tls import Tls

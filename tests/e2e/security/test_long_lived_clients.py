@@ -11,11 +11,11 @@ from anyio.from_thread import start_blocking_portal
 import folkmoot.sync
 from folkmoot import ClientConfig, Node, NodeConfig, TlsConfig
 from folkmoot.cli.local.processes import plan
+from folkmoot.client.session import renewal
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.protocol.client_frames import hash_secret
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.session import renewal
 from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
 from tests.support.cli.runner import cli
@@ -229,7 +229,7 @@ def test_export_and_import_wait_for_a_rate_quota(site, monkeypatch, mode):
     with folkmoot.sync.open() as dashboard, dashboard.counter("a/counter").watch():
         site.run("access quota root --rate 1000")
         monkeypatch.setattr(AccessControl, "spend", refuse_every_other)
-        monkeypatch.setattr("folkmoot.core.session.retry.FIRST_DELAY_S", 0.001)
+        monkeypatch.setattr("folkmoot.client.session.retry.FIRST_DELAY_S", 0.001)
         for line in f"import {file.as_posix()} {mode}", "watch a/map --initial --count 1":
             assert cli(line).err.count("waiting for a rate quota") == 1
         assert site.run("export --prefix a/") == expected

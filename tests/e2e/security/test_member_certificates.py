@@ -11,12 +11,12 @@ import pytest
 from folkmoot.core.config import JoinConfig, NodeConfig, StorageConfig, TlsConfig
 from folkmoot.core.errors import ConfigError, NotAMember
 from folkmoot.core.protocol.client_frames import FrameType, decode, encode
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
-from folkmoot.node import Node
+from folkmoot.server.node import Node
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tcp import TcpTransport
 from tests.support.nodes import Nodes
 from tests.support.polling import until

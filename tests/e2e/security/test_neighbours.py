@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import folkmoot.sync
-from folkmoot.core.client.deadline import QuotaRetry
+from folkmoot.client.deadline import QuotaRetry
 from folkmoot.settings import certificates
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.cli.runner import cli

@@ -6,9 +6,10 @@ from pathlib import Path
 import anyio
 import pytest
 
-from folkmoot.cli.common.exits import PEER_EXPIRED
-from folkmoot.cli.operate.doctor_checkup import is_silence
+from folkmoot.cli.common.members import Unanswered
+from folkmoot.core.diagnostics.obstacles import Obstacle, with_obstacle
 from folkmoot.core.errors import ConnectionLost
+from folkmoot.server.conversation import Dropped
 from folkmoot.settings import certificates
 from tests.support.cli.runner import cli
 from tests.support.polling import wait_until
@@ -37,6 +38,8 @@ def test_only_a_certificate_from_a_trusted_ca_passes_the_check(nodes, tmp_path, 
         for number in numbers:
             certificates.issue(installed, "node", str(number), LASTS_DAYS)
         wait_until(lambda: expired_servers() == nodes, interval_s=0.2)
+        for command in ("status", "--timeout 1 get m k"):
+            assert "renew the server's certificate" in cli(command, 69, url=cluster.url).err
 
         assert "not signed by an authority" in check(1, "other", 73)
         # To replace an expired CA, the new directory trusts both.
@@ -52,15 +55,21 @@ def test_only_a_certificate_from_a_trusted_ca_passes_the_check(nodes, tmp_path, 
         assert "not accept" in check(1, "other", 73), "a renewed server can refuse it again"
 
 
+def lost(obstacle):
+    return with_obstacle(ConnectionLost(), obstacle)
+
+
 @pytest.mark.parametrize(
     ("causes", "is_refused"),
     [
-        ("a:1: TLS: certificate has expired; b:1: Connection refused", False),
-        ("a:1: TLS: certificate has expired; b:1: TLS: the other side refuses: unknown ca", True),
-        ("a:1: TLS: the other side refuses: certificate expired", True),
-        ("a:1: Broken pipe", True),  # in TLS 1.3, the refusal can arrive after the first write
+        ([lost(Obstacle.SERVER_EXPIRED), ConnectionLost()], False),
+        ([lost(Obstacle.SERVER_EXPIRED), lost(Obstacle.TLS_FAILED)], True),
+        ([lost(Obstacle.TLS_FAILED)], True),
+        ([Dropped()], True),  # in TLS 1.3, the refusal can arrive after the first write
+        ([ConnectionLost("closed-beta:1: Connection refused")], False),
     ],
 )
 def test_only_the_other_sides_expiry_is_excused(causes, is_refused):
-    error = ConnectionLost(f"no server answers: {causes}")
-    assert is_silence(error, ignoring=PEER_EXPIRED) != is_refused
+    error = Unanswered("no server answers")
+    error.causes = causes
+    assert error.is_refused == is_refused

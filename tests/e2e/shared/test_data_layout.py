@@ -1,4 +1,4 @@
-"""`layout.py` names every file that a data directory can contain."""
+"""`data_layout.py` names every file that a data directory can contain."""
 
 import ast
 import re
@@ -8,19 +8,19 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.app import run
-from folkmoot.core.storage import layout
+from folkmoot.runtime import data_layout
 
-CONSTANTS = {name: value for name, value in vars(layout).items() if name.isupper()}
+CONSTANTS = {name: value for name, value in vars(data_layout).items() if name.isupper()}
 PATTERNS = [value for name, value in CONSTANTS.items() if name.endswith("_PATTERN")]
 
 
 def unknown_files(root):
     def is_known(name):
         folder, _, base = name.partition("/")
-        if name in CONSTANTS.values() or folder == layout.SHARED_DIR:
+        if name in CONSTANTS.values() or folder == data_layout.SHARED_DIR:
             return True
         if not base:
-            return name.startswith(layout.TAIL_MARKER_PREFIX)
+            return name.startswith(data_layout.TAIL_MARKER_PREFIX)
         return any(re.fullmatch(pattern, base) for pattern in PATTERNS)
 
     names = (path.relative_to(root).as_posix() for path in root.rglob("*"))
@@ -37,9 +37,9 @@ def test_a_used_directory_has_only_files_that_the_layout_names(tmp_path):
                 cluster.map("map").set(str(number), number, ttl=60)
             assert run(["--url", url, "snapshot", "save", str(tmp_path / str(number))]) == 0
             assert unknown_files(root) == []
-    assert layout.is_data_directory(root)
-    assert any((root / layout.SNAPSHOT_DIR).iterdir())
-    assert any((root / layout.RESCUE_DIR).iterdir())
+    assert data_layout.is_data_directory(root)
+    assert any((root / data_layout.SNAPSHOT_DIR).iterdir())
+    assert any((root / data_layout.RESCUE_DIR).iterdir())
     strays = ["log/stray", "stray"]
     for name in strays:
         (root / name).touch()
@@ -47,6 +47,6 @@ def test_a_used_directory_has_only_files_that_the_layout_names(tmp_path):
 
 
 def test_the_layout_imports_nothing_from_the_package():
-    nodes = ast.walk(ast.parse(Path(layout.__file__).read_text()))
+    nodes = ast.walk(ast.parse(Path(data_layout.__file__).read_text()))
     imports = [ast.unparse(one) for one in nodes if isinstance(one, ast.Import | ast.ImportFrom)]
     assert [line for line in imports if "folkmoot" in line] == []

@@ -9,9 +9,10 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.server import downtime, server
-from folkmoot.system import clocks
-from folkmoot.system.boot_id import boot_id
+from folkmoot.runtime.system import clocks
+from folkmoot.runtime.system.boot_id import boot_id
+from folkmoot.server import downtime, server
+from folkmoot.server.storage.disk.files import DirectoryFiles
 from tests.support.cli.runner import cli
 from tests.support.polling import wait_until
 
@@ -84,6 +85,21 @@ def test_each_closed_period_counts_once(directory):
         pass
     assert directory.running(after=0.4 * HOUR) == ALL
     assert directory.running(after=0.1 * HOUR) == set()
+
+
+def test_closing_before_the_new_term_is_on_disk_loses_no_downtime(directory, monkeypatch):
+    real_sync = DirectoryFiles.sync
+
+    def slow_sync(*args):
+        time.sleep(0.05)
+        real_sync(*args)
+
+    directory.start_durations()
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryFiles, "sync", slow_sync)
+        with directory.open(after=0.1 * HOUR):
+            pass
+    assert directory.running(after=HOUR) == set()
 
 
 def test_a_restored_directory_counts_only_its_own_downtime(directory, monkeypatch):

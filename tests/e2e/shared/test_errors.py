@@ -7,8 +7,8 @@ import sys
 import pytest
 
 import folkmoot.sync
+from folkmoot.runtime.system import unix_sockets, volumes
 from folkmoot.shared import launcher
-from folkmoot.system import unix_sockets, volumes
 from tests.e2e.shared.machines import Tally
 
 
@@ -70,7 +70,7 @@ def test_another_user_is_not_sent_to_separate_locks(
     shared, monkeypatch, content, is_root, has_access, below, advice
 ):
     (shared.path / content).mkdir(parents=True)
-    monkeypatch.setattr("folkmoot.system.ownership.is_root", lambda: is_root)
+    monkeypatch.setattr("folkmoot.runtime.system.ownership.is_root", lambda: is_root)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     monkeypatch.setattr(os, "access", lambda *_, **__: has_access)
     with pytest.raises(folkmoot.StorageError, match=advice) as caught:

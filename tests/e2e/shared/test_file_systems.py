@@ -1,4 +1,4 @@
-"""Repeats the tests of `folkmoot.system` on the file systems that containers use."""
+"""Repeats the tests of `folkmoot.runtime.system` on the file systems that containers use."""
 
 import shutil
 import subprocess
@@ -13,7 +13,7 @@ MOUNTS = {
     "overlay": "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay top",
 }
 TESTS = (
-    "tests/unit/system",
+    "tests/unit/runtime/system",
     "tests/e2e/shared/test_process_proof.py",
     "tests/e2e/shared/test_process_lifetime.py::"
     "test_a_stalled_holder_keeps_its_lock_until_it_is_killed",

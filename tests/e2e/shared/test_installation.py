@@ -41,11 +41,11 @@ print(*(wanted | sys.modules.keys()) - loaded.keys() - standard)
 
 
 def test_every_late_import_of_a_server_is_loaded_in_advance(shared):
-    never_while_serving = {"folkmoot.offline.trial", "folkmoot.settings.client_environment"}
+    never_while_serving = {"folkmoot.server.offline.trial", "folkmoot.settings.client_environment"}
     never_while_serving |= {  # a server with custom machines imports these while it starts
-        "folkmoot.core.server.hangs.watch",
-        "folkmoot.core.server.outcomes.check",
-        "folkmoot.core.server.outcomes.recorder",
+        "folkmoot.server.hangs.watch",
+        "folkmoot.server.outcomes.check",
+        "folkmoot.server.outcomes.recorder",
     }
     assert set(shared.start("-c", LATE_IMPORTS).stdout.read().split()) == never_while_serving
 

@@ -14,8 +14,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.core.state.resources.directory import Directory
-from folkmoot.system import file_proof, volumes
-from folkmoot.system.process_proof import PROOF_FILE
+from folkmoot.runtime.system import file_proof, volumes
+from folkmoot.runtime.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
 from tests.support.polling import wait_until

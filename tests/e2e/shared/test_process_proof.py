@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from folkmoot.system import mapped_proof, volumes
-from folkmoot.system.process_proof import PROOF_FILE, ProcessProof, ProofReader
+from folkmoot.runtime.system import mapped_proof, volumes
+from folkmoot.runtime.system.process_proof import PROOF_FILE, ProcessProof, ProofReader
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 MINE, OTHER = b"a" * 32, b"b" * 32
 PROVER = """
 import ctypes, os, sys
-from folkmoot.system.process_proof import ProcessProof
+from folkmoot.runtime.system.process_proof import ProcessProof
 proof = ProcessProof(sys.argv[1], b"a" * 32)
 exec(sys.argv[2])
 print("ready", flush=True)

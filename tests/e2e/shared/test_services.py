@@ -14,8 +14,8 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.app import run
 from folkmoot.cli.common.server_questions import Conversation
+from folkmoot.runtime.system import service_unit
 from folkmoot.shared.termination import GRACE_S, Termination
-from folkmoot.system import service_unit
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
@@ -24,7 +24,7 @@ SERVICE = "system.slice/shop.service"
 USER = "user.slice/user@1000.service"
 JOIN = """
 import os, pathlib
-from folkmoot.system import service_unit
+from folkmoot.runtime.system import service_unit
 service_unit.ROOT = pathlib.Path(__file__).parent
 def join():
     with open(os.environ["MEMBERS"], "a") as file:
@@ -113,11 +113,11 @@ def test_a_server_exits_after_its_own_service_and_not_after_others(shared, tmp_p
 def test_a_command_survives_a_change_of_server(shared, monkeypatch, capfd, command, question):
     send, killed = Conversation.send, []
 
-    async def kill_and_send(self, operation, *arguments):
+    def kill_and_send(self, operation, *arguments):
         if operation == question and not killed:
             killed.append(shared.server_pid)
             os.kill(killed[0], signal.SIGKILL)
-        await send(self, operation, *arguments)
+        send(self, operation, *arguments)
 
     monkeypatch.setattr(Conversation, "send", kill_and_send)
     monkeypatch.chdir(shared.path.parent)
@@ -148,7 +148,7 @@ def test_doctor_warns_of_a_shared_directory_that_will_not_last(shared, monkeypat
     monkeypatch.setenv("TMPDIR", str(shared.path.parent))
     with shared.open() as cluster:
         cluster.wait_ready()
-        monkeypatch.setattr("folkmoot.system.volumes.file_system", lambda path: "overlay")
+        monkeypatch.setattr("folkmoot.runtime.system.volumes.file_system", lambda path: "overlay")
         monkeypatch.setattr("folkmoot.cli.operate.doctor_host.median", lambda times_ms: 9000.0)
         assert run(["--url", shared.url, "--json", "doctor"]) == 0
     warned = {one["topic"] for one in json.loads(capfd.readouterr().out) if one["advice"]}

@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.core.errors import StorageError, Unavailable
-from folkmoot.system import receipts
+from folkmoot.runtime.system import receipts
 from tests.support.polling import wait_until
 from tests.support.processes import freeze
 from tests.support.shared import standalone
@@ -25,12 +25,13 @@ import os, signal, sys, folkmoot.sync
 from pathlib import Path
 root = Path(sys.argv[1])
 cluster = folkmoot.sync.open(f"shared://{root}", session_lifetime="process")
+lock = cluster.lock("a") if sys.argv[2] == "lock" else cluster.semaphore("a", permits=3)
 cluster.counter("data").add(7)
 (root.parent / "synced").write_bytes((root / "log/0000000001.seg").read_bytes())
 for _ in range(20):
-    with cluster.lock("a"):
+    with lock:
         pass
-with cluster.lock("a") as held:
+with lock as held:
     print(held.token, flush=True)
     os.kill(os.getpid(), signal.SIGSTOP)
     cluster.counter("data").add(1)
@@ -40,9 +41,9 @@ with cluster.lock("a") as held:
 """
 
 
-def kill_server_under_a_holder(shared, *, loses_tail):
+def kill_server_under_a_holder(shared, kind, *, loses_tail):
     """Return a stopped process that holds a lock, and its token."""
-    holder = shared.start("-c", HOLDER, shared.path)
+    holder = shared.start("-c", HOLDER, shared.path, kind)
     token = int(holder.stdout.readline())
     os.waitpid(holder.pid, os.WUNTRACED)
     os.kill(shared.server_pid, signal.SIGKILL)
@@ -52,8 +53,13 @@ def kill_server_under_a_holder(shared, *, loses_tail):
     return holder, token
 
 
-def assert_continues_after(url, token):
-    with folkmoot.sync.open(url) as cluster, cluster.lock("a") as held:
+@pytest.fixture(params=["lock", "semaphore"])
+def kind(request):
+    return request.param
+
+
+def assert_continues_after(url, kind, token):
+    with folkmoot.sync.open(url) as cluster, getattr(cluster, kind)("a") as held:
         assert held.token > token
         assert cluster.counter("data").get() == 7
 
@@ -85,6 +91,23 @@ def test_only_the_locks_of_sessions_with_a_receipt_skip_the_sync(shared, monkeyp
     assert receipts.reaches_beyond(str(shared.path / "hard_state"), 0) is False
 
 
+def test_a_semaphore_skips_the_sync_unless_its_permits_change(shared):
+    def drain_and_keep(_):
+        grant = pool.drain()
+        pool.keep(grant, 1)
+        return nullcontext(grant.release())
+
+    with shared.open() as cluster:
+        pool = cluster.semaphore("pool", permits=3)
+        assert syncs_in(cluster, lambda _: pool.hold(2)) < 25
+        assert syncs_in(cluster, drain_and_keep) < 25
+        assert syncs_in(cluster, lambda n: cluster.semaphore(f"new/{n}", permits=2)) < 25
+        assert syncs_in(cluster, lambda n: cluster.semaphore("pool", permits=4 + n)) >= 50
+        assert syncs_in(cluster, lambda n: nullcontext(pool.resize(1 + n))) >= 50
+        assert syncs_in(cluster, lambda n: nullcontext(pool.configure(permits=1 + n))) >= 50
+        assert syncs_in(cluster, lambda _: pool.hold(2)) < 25
+
+
 def test_a_refusal_of_a_limiter_skips_the_sync(shared):
     def quota(rate=60):
         return cluster.rate_limiter("quota", rate=rate, window=1e9)
@@ -107,27 +130,28 @@ def test_a_refusal_of_a_limiter_skips_the_sync(shared):
         assert syncs_in(cluster, lambda number: refused(quota(1 + number).acquire_nowait)) >= 50
 
 
-def test_a_grant_survives_a_killed_server(shared):
-    holder, token = kill_server_under_a_holder(shared, loses_tail=False)
+def test_a_grant_survives_a_killed_server(shared, kind):
+    holder, token = kill_server_under_a_holder(shared, kind, loses_tail=False)
     shutil.rmtree(shared.layout.path)
     with shared.open() as cluster:
-        assert cluster.lock("a").describe().holder.token == token
+        state = getattr(cluster, kind)("a").describe()
+        assert (state.holder if kind == "lock" else state.holders[0]).token == token
         holder.send_signal(signal.SIGCONT)
         assert holder.stdout.readline() == "held\n"
 
 
-def test_no_server_starts_without_a_lost_grant_while_its_holder_runs(shared):
-    holder, token = kill_server_under_a_holder(shared, loses_tail=True)
+def test_no_server_starts_without_a_lost_grant_while_its_holder_runs(shared, kind):
+    holder, token = kill_server_under_a_holder(shared, kind, loses_tail=True)
     shutil.rmtree(shared.layout.path)
     for url in shared.url, str(shared.path):
         with pytest.raises(StorageError, match="running processes may hold locks"):
-            assert_continues_after(url, token)
+            assert_continues_after(url, kind, token)
     code, output = shared.cli(*standalone(shared)[1])
     assert code != 0
     assert "has lost the log entries" in output
     holder.kill()
     holder.wait()
-    assert_continues_after(shared.url, token)
+    assert_continues_after(shared.url, kind, token)
 
 
 def test_a_running_client_is_told_why_no_server_starts(shared, caplog):
@@ -146,11 +170,11 @@ def test_a_running_client_is_told_why_no_server_starts(shared, caplog):
 
 
 def test_after_a_power_cut_a_store_its_copy_and_its_backup_all_issue_higher_tokens(
-    shared, tmp_path
+    shared, kind, tmp_path
 ):
     import fcntl
 
-    holder, token = kill_server_under_a_holder(shared, loses_tail=True)
+    holder, token = kill_server_under_a_holder(shared, kind, loses_tail=True)
     holder.kill()
     holder.wait()
     copy, backup, restored = tmp_path / "copy", tmp_path / "backup", tmp_path / "restored"
@@ -175,6 +199,6 @@ def test_after_a_power_cut_a_store_its_copy_and_its_backup_all_issue_higher_toke
     with (copy / "hard_state").open("rb") as file:
         fcntl.lockf(file, fcntl.LOCK_SH)
         with pytest.raises(StorageError, match="cannot be tested"):
-            assert_continues_after(f"shared://{copy}", token)
+            assert_continues_after(f"shared://{copy}", kind, token)
     for path in shared.path, copy, restored:
-        assert_continues_after(str(path), token)
+        assert_continues_after(str(path), kind, token)

@@ -10,11 +10,11 @@ from anyio.from_thread import start_blocking_portal
 from folkmoot import Node, NodeConfig, TlsConfig
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.cli.operate import access
+from folkmoot.client.session import renewal
 from folkmoot.core.config import JoinConfig, LimitsConfig, RaftConfig, StorageConfig
 from folkmoot.core.diagnostics.limits import DAY_S
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.replica.maintenance import limit_survey
-from folkmoot.core.session import renewal
 from folkmoot.core.state.access import policy_commands
 from folkmoot.core.state.leases import table as lease_table
 from folkmoot.settings import certificates

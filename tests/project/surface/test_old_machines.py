@@ -1,6 +1,7 @@
 """Custom machines may use names that Folkmoot adopted after they were written."""
 
 import asyncio
+import threading
 
 import pytest
 
@@ -60,7 +61,9 @@ def test_command_may_have_a_later_name(name, caplog):
     machine = type("Child", (type("Old", (Tally,), {name: Tally.add}),), {})
     assert getattr(machine, name) is Tally.add
     assert add("memory://", machine, name, delete=True) == 7
-    assert not [one for one in caplog.messages if not one.startswith("the event loop stalled")]
+    # Blocking clusters of earlier tests may still log, in their own thread.
+    messages = [one.message for one in caplog.records if one.thread == threading.get_ident()]
+    assert not [one for one in messages if not one.startswith("the event loop stalled")]
 
 
 def test_attributes_and_helpers_are_not_hooks():

@@ -13,9 +13,10 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.public_names import defining_module
 from tests.unit.sync import typed_proxy
 from tools.surface import record
-from website.reference import MODULES
+from website.reference import HOMES, MODULES
 
 FACTORIES = {
     "election": "Election",
@@ -126,9 +127,9 @@ def public_names():
         if module in MODULES and "." not in name:
             value = getattr(import_module(module), name)
             is_definition = isinstance(value, type) and value.__module__.startswith("folkmoot")
-            home = folkmoot._HOMES[name] if module == "folkmoot" else module
+            home = HOMES[name] if module == "folkmoot" else module
             definitions[f"{module}.{name}"] = (
-                f"{value.__module__}.{value.__name__}" if is_definition else f"{home}.{name}"
+                f"{defining_module(value)}.{value.__name__}" if is_definition else f"{home}.{name}"
             )
     return definitions
 

@@ -16,9 +16,9 @@ from folkmoot.core.errors import LimitExceeded, StorageFull
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameType, decode
 from folkmoot.core.protocol.client_frames import encode_commands as commands_body
+from folkmoot.core.protocol.frame import Frame, FrameReader
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import EVICTED
-from folkmoot.transport.frame import Frame, FrameReader
 from tests.search.fuzz.clumsy import Clumsy
 from tests.search.fuzz.values import HOSTILE, Memory, number, operation
 from tests.support.core.careless import Careless

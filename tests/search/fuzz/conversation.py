@@ -26,13 +26,13 @@ from folkmoot.core.budget import disk
 from folkmoot.core.config import LimitsConfig, StorageConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.batch import Batch, decode_batch
+from folkmoot.core.protocol.codec import pack
+from folkmoot.core.protocol.frame import Frame
 from folkmoot.core.protocol.levels import higher
 from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import context
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
-from folkmoot.transport.codec import pack
-from folkmoot.transport.frame import Frame
 from tests.search.fuzz.clients import Dismissed, Regular, Stranger
 from tests.search.fuzz.clumsy import Clumsy
 from tests.search.fuzz.values import REGISTERED

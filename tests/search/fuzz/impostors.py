@@ -17,9 +17,9 @@ from random import Random
 from folkmoot.core.errors import NotAMember, Overloaded, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.replica.member_frames import encode_forward
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members, Wired
 
 STEPS = 400

@@ -15,23 +15,24 @@ import anyio
 import h11
 
 import folkmoot
-from folkmoot.admin import AdminApp, http
-from folkmoot.admin.actions import ACTIONS
-from folkmoot.admin.page_data import VIEWS
+from folkmoot.admin import AdminApp
+from folkmoot.client.session.queries import AdminRequest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, encode_batch
 from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.replica.member_frames import check_forwarded
-from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Consistency, NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.server.admin import http
+from folkmoot.server.admin.actions import ACTIONS
+from folkmoot.server.admin.page_data import VIEWS
 from folkmoot.testing import virtual_time
-from folkmoot.transport.codec import pack
 from tests.search.fuzz.clients import ADMIN, HELLO, SECRETS, Client
 from tests.search.fuzz.conversation import Conversation
 from tests.search.fuzz.intruders import Intrusion

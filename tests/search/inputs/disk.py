@@ -8,26 +8,26 @@ from collections.abc import Iterator, Mapping
 
 from folkmoot.core.config import LimitsConfig, with_replicated_limits
 from folkmoot.core.errors import ConfigError, StorageCorrupt, StorageError, UsageError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.snapshot_data import Items
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
 from folkmoot.core.snapshot.contents import survey
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backups.backup_file import Backup, BackupResource, BackupWriter
-from folkmoot.core.storage.backups.encrypted_backup import decrypting, encrypting
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.examination import examine
-from folkmoot.core.storage.keyring import Key, Keyring
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.metadata.hard_state import HardStateFile
-from folkmoot.core.storage.metadata.known_faults import read_known_faults, write_known_faults
-from folkmoot.core.storage.metadata.manifest import decode_manifest, encode_manifest
-from folkmoot.core.storage.snapshots.snapshot_blocks import Record
-from folkmoot.transport.codec import pack
+from folkmoot.server.storage.backups.backup_file import Backup, BackupResource, BackupWriter
+from folkmoot.server.storage.backups.encrypted_backup import decrypting, encrypting
+from folkmoot.server.storage.examination import examine
+from folkmoot.server.storage.keyring import Key, Keyring
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.storage.metadata.hard_state import HardStateFile
+from folkmoot.server.storage.metadata.known_faults import read_known_faults, write_known_faults
+from folkmoot.server.storage.metadata.manifest import decode_manifest, encode_manifest
+from folkmoot.server.storage.snapshots.snapshot_blocks import Record
 from tests.search.inputs.samples import FAULT, recording
 from tests.search.inputs.target import Unusable, rows, target
 from tests.support.core.members import REGISTRY, STORAGE, finish
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.storage.golden import golden_compacted_disk, golden_disk
 from tests.support.storage.harness import Log, batches
 
@@ -49,13 +49,13 @@ def _pack_files(files: Mapping[str, bytes]) -> bytes:
     )
 
 
-def _unpack_files(data: bytes) -> MemoryFiles:
+def _unpack_files(data: bytes) -> FaultyFiles:
     files: dict[str, bytes] = {}
     for name, piece, zeros in rows(data, str, bytes, int):
         if not 0 <= zeros <= _ZEROS_MAX or not _FILE_NAME.fullmatch(name):
             raise Unusable
         files[name] = files.get(name, b"") + piece + bytes(zeros)
-    return MemoryFiles(files, KEYRING)
+    return FaultyFiles(files, KEYRING)
 
 
 @target(lambda: [recording().files["MANIFEST"], golden_disk()["MANIFEST"]], StorageError)
@@ -83,19 +83,19 @@ def hard_state(data: bytes) -> None:
 
 
 def _known_faults() -> Iterator[bytes]:
-    for files in (MemoryFiles(), MemoryFiles(keyring=KEYRING)):
+    for files in (FaultyFiles(), FaultyFiles(keyring=KEYRING)):
         write_known_faults(files, [FAULT])
         yield files.read("known_faults")
 
 
 @target(_known_faults, StorageError)
 def known_faults(data: bytes) -> None:
-    for fault in read_known_faults(MemoryFiles({"known_faults": data}, KEYRING)):
+    for fault in read_known_faults(FaultyFiles({"known_faults": data}, KEYRING)):
         assert [*map(type, fault.pack())] == [int, int, str, str], fault
 
 
 def _directories() -> Iterator[bytes]:
-    encrypted = MemoryFiles(keyring=KEYRING)
+    encrypted = FaultyFiles(keyring=KEYRING)
     Log(encrypted).commit(batches(1, 3), term=1)
     return map(_pack_files, (golden_disk(), golden_compacted_disk(), encrypted.contents()))
 
@@ -122,7 +122,7 @@ def examination(data: bytes) -> None:
 
 
 def _backup(*, is_encrypted: bool = False) -> bytes:
-    files, archive = MemoryFiles(), recording().archive
+    files, archive = FaultyFiles(), recording().archive
     output = encrypting(files, KEY.public, {}) if is_encrypted else files
     writer = BackupWriter(output, "partial", archive.encoded)
     for number, one in enumerate(archive.table.files):
@@ -132,7 +132,7 @@ def _backup(*, is_encrypted: bool = False) -> bytes:
 
 
 def _open_backup(data: bytes) -> Backup:
-    found = Backup.open(decrypting(MemoryFiles({"backup": data}, KEYRING), "backup"), "backup")
+    found = Backup.open(decrypting(FaultyFiles({"backup": data}, KEYRING), "backup"), "backup")
     finish(found.verify())
     return found
 

@@ -17,7 +17,9 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     encode_commands,
 )
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.raft import messages
 from folkmoot.core.replica import member_frames
@@ -27,10 +29,8 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.sessions import table as sessions
-from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.storage.snapshots.archive import Archive
 from tests.search.fuzz.values import SIGNATURES, Memory, value
 from tests.support.core.members import CLUSTER_ID, STORAGE, Members, Wired
 from tests.support.core.scratch import named

@@ -10,14 +10,14 @@ from contextlib import suppress
 import attrs
 
 from folkmoot.api.occurrences import Cron
-from folkmoot.api.url import SCHEME, place_of
 from folkmoot.cli.common.values import TypedValues
+from folkmoot.client.url import SCHEME, place_of
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.core.storage.keyring import Keyring, PublicKey
+from folkmoot.core.protocol.codec import pack
 from folkmoot.integrations import http
 from folkmoot.primitives.values.encoding import DecodeError, Values
+from folkmoot.server.storage.keyring import Keyring, PublicKey
 from folkmoot.settings import config_sources
-from folkmoot.transport.codec import pack
 from tests.search.inputs.disk import KEY
 from tests.search.inputs.target import rows, target
 
@@ -90,7 +90,8 @@ def stored_value(data: bytes) -> None:
     for codec in _CODECS:
         with suppress(DecodeError):
             codec.decode("key", data)
-    TypedValues.like("map", [data]).read(data)
+    for codec in "msgpack", "json":
+        TypedValues.like("map", [data], codec).read(data)
 
 
 @target(lambda: [b'{"a": [1.5, true, {"base64": "YQ=="}]}', b"12"], has_state=True)

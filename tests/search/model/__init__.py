@@ -8,4 +8,11 @@
     planted.py      bugs that the search must find
 
 docs/internals/model-checking.md says what the result does and does not cover.
+
+Each leader appends one entry when it is elected, so logs can conflict in a scope without writes.
+
+In a trace, `after=0/t0` is the index and term of the preceding entry, and `[1..1 t1]` a range of
+entries with their term. `round` numbers the leader's heartbeats, and `for` is the election's term.
+A replay exits with 1 if the violation recurs, 0 if it does not, and 2 if a step is not possible
+with the present code. Through make, any failure exits with 2.
 """

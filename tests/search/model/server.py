@@ -306,7 +306,7 @@ _SEQUENCES = (list, tuple, deque, array)
 _IGNORED_FIELDS = {
     *("_state", "_effects", "_handlers"),  # lead to objects that are visited anyway
     *("config", "rng", "unix_ms"),  # constant while the server runs
-    *("_empty_ready", "_last_append"),  # overwritten before each use
+    "_last_append",  # overwritten before each use
     *("round_trip_s", "transferred_at"),  # reported by Raft, but not used
     "__weakref__",
 }

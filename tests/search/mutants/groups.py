@@ -54,11 +54,11 @@ _GROUPS = (
     Group(
         "log",
         _files(
-            "folkmoot/core/storage/",
+            "folkmoot/server/storage/",
             "metadata/hard_state metadata/manifest recovery log/segment log/segmented_log",
         ),
         _files(
-            "tests/unit/core/storage/test_",
+            "tests/unit/server/storage/test_",
             "bugs* *contract compaction corruption *crash* directory encryption format hard_state "
             "machine manifest records recovery scripts segment* torn writer_thread",
         ),
@@ -74,8 +74,8 @@ _GROUPS = (
     ),
     Group(
         "client",
-        _files("folkmoot/core/session/", "*"),
-        _files("tests/unit/core/", "session/test_* client/test_*"),
+        _files("folkmoot/client/session/", "*"),
+        _files("tests/unit/client/", "session/test_* test_*"),
     ),
 )
 GROUPS = {group.name: group for group in _GROUPS}

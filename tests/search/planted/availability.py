@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from folkmoot.core.server.link_monitor import LinkMonitor
-from folkmoot.core.session.liveness import Doubt
+from folkmoot.client.session.liveness import Doubt
+from folkmoot.server.link_monitor import LinkMonitor
 from tests.search.planted.registry import plants
 
 _heard = LinkMonitor.on_received

@@ -10,15 +10,16 @@ import attrs
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.raft import Write
-from folkmoot.core.storage import recovery
-from folkmoot.core.storage.disk.directory_lock import DirectoryLock
-from folkmoot.core.storage.disk.files import DirectoryFiles, Files
-from folkmoot.core.storage.log import segmented_log
-from folkmoot.core.storage.log.segment import SUBDIR, Segment
-from folkmoot.core.storage.log.segmented_log import SegmentedLog
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.metadata import manifest
-from folkmoot.core.storage.metadata.hard_state import HardStateFile
+from folkmoot.runtime.system import disk
+from folkmoot.server.storage import recovery
+from folkmoot.server.storage.disk.directory_lock import DirectoryLock
+from folkmoot.server.storage.disk.files import DirectoryFiles, Files
+from folkmoot.server.storage.log import segmented_log
+from folkmoot.server.storage.log.segment import SUBDIR, Segment
+from folkmoot.server.storage.log.segmented_log import SegmentedLog
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.storage.metadata import manifest
+from folkmoot.server.storage.metadata.hard_state import HardStateFile
 from tests.search.planted.registry import Hidden, plants
 
 
@@ -120,7 +121,7 @@ def _removed_already(self: SegmentedLog, dropped: Sequence[Segment]) -> None:
     DirectoryFiles, "write", test="test_bug_f6_short_writes_are_continued", hidden=Hidden.NOT_RUN
 )
 def short_write_taken_for_whole(self: DirectoryFiles, name: str, offset: int, data: bytes) -> None:
-    self._pwrite(self._handle(name), data, offset)
+    disk.write_at(self._handle(name), data, offset)
 
 
 _cut_after = Segment.cut_after

@@ -14,7 +14,7 @@ from folkmoot.core.replica.serving.command_throttle import CommandThrottle
 from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.snapshot import sender
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
-from folkmoot.core.storage.log_store import LogStore
+from folkmoot.server.storage.log_store import LogStore
 from tests.search.planted import registry
 
 plants = partial(registry.plants, changes="small-disks")

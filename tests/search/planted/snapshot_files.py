@@ -10,18 +10,18 @@ import attrs
 
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
 from folkmoot.core.protocol.snapshot_files import ArchiveFile, SnapshotFileEntry
-from folkmoot.core.server import housekeeper
-from folkmoot.core.storage import log_store
-from folkmoot.core.storage.log import segmented_log
-from folkmoot.core.storage.log.segment import Segment
-from folkmoot.core.storage.log.segmented_log import SegmentedLog
-from folkmoot.core.storage.snapshots import incoming_snapshot, snapshot_output
-from folkmoot.core.storage.snapshots.compaction import Compaction, merged
-from folkmoot.core.storage.snapshots.incoming_snapshot import Incoming
-from folkmoot.core.storage.snapshots.snapshot_blocks import ItemsBlock, Record
-from folkmoot.core.storage.snapshots.snapshot_file import SnapshotFileWriter
-from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
-from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
+from folkmoot.server import housekeeper
+from folkmoot.server.storage import log_store
+from folkmoot.server.storage.log import segmented_log
+from folkmoot.server.storage.log.segment import Segment
+from folkmoot.server.storage.log.segmented_log import SegmentedLog
+from folkmoot.server.storage.snapshots import incoming_snapshot, snapshot_output
+from folkmoot.server.storage.snapshots.compaction import Compaction, merged
+from folkmoot.server.storage.snapshots.incoming_snapshot import Incoming
+from folkmoot.server.storage.snapshots.snapshot_blocks import ItemsBlock, Record
+from folkmoot.server.storage.snapshots.snapshot_file import SnapshotFileWriter
+from folkmoot.server.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.server.storage.snapshots.stored_snapshot import ItemsFile
 from tests.search.planted.registry import plants
 
 

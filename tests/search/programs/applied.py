@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 import folkmoot
-from folkmoot.core.client.resource import Call
+from folkmoot.client.resource import Call
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from tests.search.programs.world import LOSSES
 

@@ -32,8 +32,9 @@ import attrs
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.primitives.maps import _modify_turns
 from folkmoot.sync.runtime import thread
-from tests.search.programs import blocking_endings, blocking_readers
+from tests.search.programs import blocking_calls, blocking_endings, blocking_readers
 from tests.search.programs.run import Wrong
 
 WITHIN_S = 20.0
@@ -152,7 +153,7 @@ class Plan:
         )
 
 
-class Program:
+class Program(blocking_calls.Calls):
     """One run. Its records only grow, so that an interruption cannot leave them inconsistent."""
 
     def __init__(self, rival: Rival, cluster: folkmoot.sync.Cluster, seed: int, plan: Plan) -> None:
@@ -163,6 +164,7 @@ class Program:
         self.lock = cluster.lock(self.prefix + "lock")
         self.other_lock = cluster.lock(self.prefix + "other")
         self.mutex = cluster.mutex(self.prefix + "lock")
+        self.open_resources()
         self.numbers = itertools.count(1)
         self.counts: Counter[str] = Counter()
         self.problems: list[str] = []
@@ -281,6 +283,7 @@ class Program:
             self.strike(fault)
 
         step, error = partial(getattr(self, name)), None
+        getattr(self, f"before_{name}", int)()
         try:
             if fault == "real signal":
                 self.with_signal(handler, step)
@@ -317,9 +320,13 @@ class Program:
             signal.setitimer(signal.ITIMER_REAL, *timer)
 
     def excused(self) -> tuple[type[Exception], ...]:
-        if "expire" in self.plan.faults:
-            return *LOSSES, folkmoot.SessionEnded, folkmoot.OutcomeUnknown
-        return LOSSES if "evict" in self.plan.faults else ()
+        steps, faults = set(self.plan.steps), self.plan.faults
+        # `locks()` holds one lock while it waits for the other, in either order.
+        may_deadlock = "nested_locks" in steps and steps & {"both_locks", "awaited_locks"}
+        errors = (folkmoot.Deadlock,) if may_deadlock and self.plan.threads else ()
+        if "expire" in faults:
+            return *errors, *LOSSES, folkmoot.SessionEnded, folkmoot.OutcomeUnknown
+        return (*errors, *LOSSES) if "evict" in faults else errors
 
     def strike(self, fault: str) -> None:
         """Do what a signal handler may do without raising."""
@@ -342,7 +349,8 @@ class Program:
                     await lock.break_lock(token=holder.token)
 
         if fault == "call":
-            with suppress(*self.excused()):
+            # A transaction's block refuses the handler's write, as it does any other.
+            with suppress(*self.excused(), *[folkmoot.UsageError] * bool(client.transactions)):
                 self.write()
         elif fault == "evict":
             self.rival.call(evict)
@@ -426,7 +434,8 @@ class Program:
             names = (self.prefix + name for name in ("lock", "other", "third"))
             found = [await self.rival.cluster.lock(name).describe() for name in names]
             unused = await self.rival.cluster.resources(prefix=self.prefix + "fresh/")
-            return [*(one for one in found if one.holder or one.waiting), *unused]
+            others = await self.left_over_of_calls()
+            return [*(one for one in found if one.holder or one.waiting), *unused, *others]
 
         async def requests() -> list[object]:
             sessions = self.cluster._session, self.mutex._lock._session
@@ -436,8 +445,14 @@ class Program:
             tables = [(c.requests.all(), c.requested, c.core.pipeline.in_flight) for c in clients]
             return [one for three in tables for table in three for one in table]
 
+        turns = [*_modify_turns._TURNS.copy()]
         is_locked = self.mutex._gate().lock.locked()
-        return [*self.rival.call(holders), *thread.run(requests), *["the mutex"] * is_locked]
+        return [
+            *self.rival.call(holders),
+            *thread.run(requests),
+            *["the mutex"] * is_locked,
+            *turns,
+        ]
 
 
 STEPS = (
@@ -455,6 +470,7 @@ STEPS = (
     "new_proxy",
     "new_name",
     "typed_value",
+    *blocking_calls.STEPS,
 )
 _RUNS = itertools.count()
 

@@ -7,12 +7,13 @@ import sys
 import time
 import weakref
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
-from folkmoot.core.session.claim_states import State
-from tests.search.programs import blocking, blocking_readers
+from folkmoot.client.session.claim_states import State
+from folkmoot.sync.direct.loan import Loan
+from tests.search.programs import blocking, blocking_calls, blocking_readers
 from tests.search.programs.blocking import Plan, Program, Rival
 from tests.search.programs.run import Wrong
 from tests.support.sampling import scaled
@@ -22,7 +23,10 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path n
 SLOW_FAULTS = ("disconnect", "expire")
 """The client waits before it connects again."""
 
-LONG_STEPS = ("new_name", "typed_value")
+LONG_STEPS = {"new_name", "typed_value", *blocking_calls.STEPS} - {
+    "awaited_lock",
+    "rejected_transaction",
+}
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +100,11 @@ def lend(program: Program, step: str) -> None:
         *itertools.product(["write", "with_lock"], ["time limit", "call", "disconnect"]),
         *itertools.product(["overwrite_and_read", "hold", "with_mutex"], ["time limit"]),
         *itertools.product(["new_name", "typed_value"], ["time limit", "call"]),
+        *itertools.product(blocking_calls.STEPS, ["time limit"]),
+        *itertools.product(["awaited_lock", "modify", "transaction", "both_locks"], ["call"]),
+        *itertools.product(["awaited_job", "job", "rate_permit"], ["wake"]),
+        *itertools.product(["awaited_lock", "transaction"], ["disconnect", "expire"]),
+        ("awaited_lock", "evict"),
         ("read", "wake"),
         ("acquire", "evict"),
         ("with_lock", "expire"),
@@ -128,7 +137,7 @@ def _nothing(*_: object) -> None:
     ("name", "planted", "step", "fault", "noticed"),
     [
         ("locks.DirectAcquire.abandon", _nothing, "hold", "ctrl-c", "left over|reentrant"),
-        ("locks._RELEASING", (State.HELD, None), "hold", "wake", "both held|left over"),
+        ("locks._RELEASED", (State.HELD, None), "hold", "wake", "both held|left over"),
     ],
     ids=["abandon", "release"],
 )
@@ -148,6 +157,20 @@ def test_a_planted_bug_is_noticed(rival, monkeypatch, name, planted, step, fault
         sweep()
 
 
+@on_linux
+@pytest.mark.every_run
+def test_a_grant_is_no_longer_held_when_its_release_reaches_the_server(rival, monkeypatch) -> None:
+    commit, seen = Loan.commit, []
+    with blocking.program(rival, 0, Plan(steps=("hold",), faults=())) as program:
+        while not seen:  # the event loop may wake, and send the release itself
+            lend(program, "hold")
+            with monkeypatch.context() as patch, program.lock.hold() as grant:
+                patch.setattr(
+                    Loan, "commit", lambda *args: seen.append(grant.held) or commit(*args)
+                )
+    assert seen == [False]
+
+
 @pytest.mark.every_run
 def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) -> None:
     def interrupted(_lock):
@@ -165,7 +188,8 @@ def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) ->
 @pytest.mark.every_run
 def test_a_block_that_lost_its_grant_leaves_no_finalizer_to_discard_an_interrupt(rival) -> None:
     with blocking.program(rival, 0, Plan(steps=(), faults=())) as program:
-        with suppress(*blocking.LOSSES), program.lock.hold() as grant:
+        with suppress(*blocking.LOSSES), ExitStack() as stack:
+            grant = stack.enter_context(program.lock.hold())
             program.strike("evict")
             assert grant.lost.wait(blocking.WITHIN_S)
         assert not grant._forgotten.alive

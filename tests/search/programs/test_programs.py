@@ -8,8 +8,8 @@ import attrs
 import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
-from folkmoot.core.session.outcomes import OutcomeTracker
-from folkmoot.core.session.resources import Targets
+from folkmoot.client.session.outcomes import OutcomeTracker
+from folkmoot.client.session.resources import Targets
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.lease_claim import LeaseClaim

@@ -5,7 +5,7 @@ from functools import partial
 import attrs
 import pytest
 
-from folkmoot.cli.contents.export_format import Section
+from folkmoot.cli.contents.transfer.export_format import Section
 from tests.search.round_trips.contents import KINDS
 from tests.search.round_trips.journeys import JOURNEYS, generate, run
 from tests.search.steps import Search

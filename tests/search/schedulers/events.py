@@ -27,6 +27,11 @@ from tests.search.schedulers.jobs import PATIENT, Stepped
 from tests.support.polling import wait_until
 
 POLL_S = 0.002
+MOVED_PACKAGES = {
+    "core.client": "client",
+    "core.runtime": "runtime",
+    "core.session": "client.session",
+}
 
 
 @cache
@@ -34,7 +39,10 @@ def previous_release():
     """Return the previous release's integration, which runs on today's client."""
     command = ["git", "show", f"{LATEST}:folkmoot/integrations/apscheduler.py"]
     module = types.ModuleType("previous_apscheduler")
-    exec(subprocess.check_output(command, cwd=ROOT), vars(module))
+    source = subprocess.check_output(command, cwd=ROOT, text=True)
+    for old, new in MOVED_PACKAGES.items():
+        source = source.replace(f"from folkmoot.{old}.", f"from folkmoot.{new}.")
+    exec(source, vars(module))
     module.LOOK_S = POLL_S
     return module
 

@@ -19,4 +19,15 @@ Read docs/internals/simulation.md, and then the modules in this order:
     nemesis.py                           fault injection
     checks/                              one checker for each property
     campaign.py, shrink.py, picture.py   run many seeds, minimize a failure, draw a run
+
+A new check is a `Checker` that is listed in `catalogue.py`. A new fault needs:
+
+1. A rate in `Options`, drawn at the end of `_draw_later_faults` so that stored seeds stay valid.
+2. A `Nemesis` method, listed in `faults_of`. Undo lasting effects in `Simulation._heal`.
+3. A counter in `SOMETIMES` (`trace.py`), a symbol in `MARKS` (`picture.py`), and any dependencies
+   in `_NEEDS` (`shrink.py`).
+
+The two final checks of progress exempt some runs, so the output shows how often they applied. A run
+of 20 or more seeds fails if either applied in fewer than half. `--tail 400` shows more of the trace
+of a failure.
 """

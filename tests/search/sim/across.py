@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.resources import Target
 from folkmoot.core.errors import CommandError, Deadlock
 from folkmoot.core.protocol.choice import NUMBER_BITS
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.resources import Target
 
 if TYPE_CHECKING:
     from tests.search.sim.application import Application, Call

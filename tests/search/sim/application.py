@@ -13,6 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.pipeline import Command, Scope
+from folkmoot.client.session.queries import Query
+from folkmoot.client.session.resources import Target
 from folkmoot.core.errors import (
     CommandError,
     FolkmootError,
@@ -22,10 +26,6 @@ from folkmoot.core.errors import (
     PermissionDenied,
     SessionEnded,
 )
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.pipeline import Command, Scope
-from folkmoot.core.session.queries import Query
-from folkmoot.core.session.resources import Target
 from folkmoot.core.types import Consistency
 from tests.search.sim.across import AcrossWork
 from tests.search.sim.every_primitive import PrimitiveWork

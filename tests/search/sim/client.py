@@ -1,6 +1,6 @@
 """A simulated client: the real `SessionClient`, its event loop and its application.
 
-The loop mirrors core/client/client.py: it handles input, advances time and performs the resulting
+The loop mirrors client/client.py: it handles input, advances time and performs the resulting
 effects. A crashed client loses all its state. Its replacement has the same number and a new
 session.
 """
@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from folkmoot.client.session.effects import SessionEffects
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.pipeline import Pipeline
+from folkmoot.client.session.session import SessionClient
 from folkmoot.core.config import ClientConfig, LimitsConfig
-from folkmoot.core.session.effects import SessionEffects
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.pipeline import Pipeline
-from folkmoot.core.session.session import SessionClient
+from folkmoot.core.protocol.frame import Frame, FrameReader
 from folkmoot.core.types import ConnectionState
-from folkmoot.transport.frame import Frame, FrameReader
 from tests.search.sim.application import Application
 from tests.search.sim.links import Connection
 from tests.search.sim.scheduler import NEVER, Clock, Timer

@@ -18,11 +18,11 @@ from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Write
-from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.keyring import Key, Keyring
-from folkmoot.core.storage.log_store import LogStore
+from folkmoot.server.storage.keyring import Key, Keyring
+from folkmoot.server.storage.log_store import LogStore
 from tests.search.sim.checks import Violation
 from tests.search.sim.housekeeping import SimHousekeeping
+from tests.support.storage.faulty_files import FaultyFiles, PowerCut
 
 if TYPE_CHECKING:
     from tests.search.sim.member import Member
@@ -33,7 +33,7 @@ HUNG_POLL_S = 0.05
 """How often a hung sync checks whether it may return."""
 
 
-class FixedFiles(MemoryFiles):
+class FixedFiles(FaultyFiles):
     """A disk of fixed capacity, on which every truncation is synced at once.
 
     The freed space may be reused, so a power cut that undid a truncation could overfill the disk.
@@ -44,13 +44,17 @@ class FixedFiles(MemoryFiles):
         self.sync(name)
 
 
+class Crashed(Exception):
+    """A fault has ended the member in the middle of its replica's call to the disk."""
+
+
 class SimDisk:
     """Holds a member's files across crashes, and implements its replica's storage interface."""
 
     def __init__(self, member: Member, rng: random.Random) -> None:
         self.member = member
         self.rng = rng
-        self.files = FixedFiles() if member.world.options.disk_bytes else MemoryFiles()
+        self.files = FixedFiles() if member.world.options.disk_bytes else FaultyFiles()
         self._capacity_bytes = member.world.options.disk_capacity(member.node_id)
         self.files.capacity_bytes = self._capacity_bytes
         self.store: LogStore
@@ -157,6 +161,22 @@ class SimDisk:
         """Queue writes for the end of this turn. Return whether they will be synced inline."""
         self._queue.extend(writes)
         return self.member.world.options.inline_sync and not (self.slow_s or self.is_busy)
+
+    def write_at_once(self, writes: Sequence[Write]) -> int | None:
+        """Write now if the disk is fast. Raises Crashed if a fault ends the member meanwhile."""
+        if not self.submit(writes):
+            return None
+        number = self._write_inline()
+        if not self.member.is_up:
+            raise Crashed
+        self.member.world.trace.count("writes between turns")
+        return number
+
+    def _write_inline(self) -> int | None:
+        loop = self.member.loop
+        self.work()
+        number, loop.synced = loop.synced, None
+        return number
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         self.member.world.trace.count("log reads")

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from folkmoot.client.session.resources import Target
 from folkmoot.core.protocol.lease_scope import LeaseScope
-from folkmoot.core.session.resources import Target
 from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from tests.support.tables import TABLES
 

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.server.housekeeper import StorageJobRunner, Task, Then
 from folkmoot.core.snapshot.jobs import BeginReceiving, Job, ReadArchive, Receive, Sweep, Trim
-from folkmoot.core.storage.disk.memory import PowerCut
-from folkmoot.core.storage.snapshots.compaction import Compaction
-from folkmoot.core.storage.snapshots.incoming_snapshot import SUBDIR
+from folkmoot.server.housekeeper import StorageJobRunner, Task, Then
+from folkmoot.server.storage.snapshots.compaction import Compaction
+from folkmoot.server.storage.snapshots.incoming_snapshot import SUBDIR
+from tests.support.storage.faulty_files import PowerCut
 
 if TYPE_CHECKING:
     from tests.search.sim.disk import SimDisk

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, cast
 
 import attrs
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError, Overloaded, ReplayMismatch, StorageError
+from folkmoot.core.protocol.frame import Frame, FrameReader
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import MemberInfo
@@ -22,21 +23,19 @@ from folkmoot.core.replica.maintenance.state_comparison import StatesDiffer
 from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.core.server.applied_log import AppliedLog
-from folkmoot.core.server.lost_entries import find_lost_entries
-from folkmoot.core.server.member_loop import MemberLoop
-from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.compaction_states import Phase
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.disk.memory import PowerCut
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import Frame, FrameReader
+from folkmoot.server.applied_log import AppliedLog
+from folkmoot.server.lost_entries import find_lost_entries
+from folkmoot.server.member_loop import MemberLoop
+from folkmoot.server.startup import Environment, build_replica
 from tests.search.sim.checks import Checks, Violation
-from tests.search.sim.disk import SimDisk
+from tests.search.sim.disk import Crashed, SimDisk
 from tests.search.sim.fragile import Fragile, mend, mended
 from tests.search.sim.links import Connection, ServerLink
 from tests.search.sim.peer_link import PeerLink
@@ -44,6 +43,7 @@ from tests.search.sim.scheduler import Clock, Timer, end_of
 from tests.search.sim.typos import start_with_a_typo
 from tests.search.sim.watched import WatchedMultiplexer, WatchedRaft
 from tests.support.core.known import known_by
+from tests.support.storage.faulty_files import PowerCut
 
 if TYPE_CHECKING:
     from tests.search.sim.simulation import Simulation
@@ -497,8 +497,18 @@ class Member:
             self.replica.clients.backlog.end(server)
         else:
             self.world.trace.frame("", connection.client.name, self.name, data)
-            self.replica.clients.receive(server, reader.feed(data))
+            if not self._receive_frames(server, reader.feed(data)):
+                return
         self.wake()
+
+    def _receive_frames(self, connection: ClientConnection, frames: list[Frame]) -> bool:
+        """Pass a client's frames to the replica, and return whether it needs a turn."""
+        applied, needs_turn = self.replica.multiplexer.index, False
+        with suppress(Crashed), self._crashing_on_errors():
+            needs_turn = self.replica.clients.receive(connection, frames)
+            if self.replica.multiplexer.index > applied:
+                self._after_turn()
+        return needs_turn and self.is_up
 
     def on_durable(self, number: int) -> None:
         """Writes up to `number` are on disk."""

@@ -13,8 +13,8 @@ import attrs
 from folkmoot.core.errors import BadCommand, FolkmootError
 from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
-from folkmoot.core.server.joining import identity_of
 from folkmoot.core.types import NodeId
+from folkmoot.server.joining import identity_of
 from tests.search.sim.checks import Violation
 from tests.search.sim.member import Member
 from tests.search.sim.releases import Till

@@ -1,6 +1,6 @@
 """The link on which one member sends to another.
 
-It stands in for core/server/peer.py and drives the product's `LinkMonitor`, which decides when to
+It stands in for server/peer.py and drives the product's `LinkMonitor`, which decides when to
 probe and to dial. A dial takes one round trip, including the greeting.
 """
 
@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.server.link_monitor import (
+from folkmoot.core.protocol.frame import FrameReader, encode_frame
+from folkmoot.server.link_monitor import (
     PING_FRAME,
     RECEIPT_FRAME,
     RECEIPT_S,
     Action,
     LinkMonitor,
 )
-from folkmoot.transport.frame import FrameReader, encode_frame
 from tests.search.sim.network import Network, Stream
 from tests.search.sim.scheduler import Timer
 from tests.support.core.greetings import greet

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from unittest import mock
 
+from folkmoot.client.session import congestion, pipeline
 from folkmoot.core.budget import disk
 from folkmoot.core.replica import applier
 from folkmoot.core.replica import outstanding_commands as outstanding_commands
@@ -14,14 +15,13 @@ from folkmoot.core.replica.serving import backlog as client_turns
 from folkmoot.core.replica.serving import output as client_output
 from folkmoot.core.replica.serving import read_queue as reading
 from folkmoot.core.replica.serving import session_delivery
-from folkmoot.core.session import congestion, pipeline
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
 from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import entry_frame
-from folkmoot.core.storage.snapshots import compaction, snapshot_output
+from folkmoot.server.storage.snapshots import compaction, snapshot_output
 from tests.search.sim.options import Options
 from tests.support.low_bounds import LIMITS, PORTIONS, lowered
 

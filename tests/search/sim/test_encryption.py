@@ -7,10 +7,10 @@ from unittest import mock
 import attrs
 import pytest
 
-from folkmoot.core.storage import keyring
-from folkmoot.core.storage.cipher import AesCipher
-from folkmoot.core.storage.log.segmented_log import SegmentedLog
-from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.server.storage import keyring
+from folkmoot.server.storage.cipher import AesCipher
+from folkmoot.server.storage.log.segmented_log import SegmentedLog
+from folkmoot.server.storage.snapshots.snapshot_store import SnapshotStore
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, simulate
 

@@ -8,11 +8,11 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.server.applied_log import AppliedLog
-from folkmoot.core.server.unsynced_tail import UnsyncedTail, recover_tail
-from folkmoot.core.storage import recovery
-from folkmoot.core.storage.log.tail_marker import TailMarker
-from folkmoot.core.storage.log_store import LogStore
+from folkmoot.server.applied_log import AppliedLog
+from folkmoot.server.storage import recovery
+from folkmoot.server.storage.log.tail_marker import TailMarker
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.unsynced_tail import UnsyncedTail, recover_tail
 from tests.search.sim.one_host import COUNTED
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import fails_by, simulate
@@ -36,7 +36,13 @@ T = UnsyncedTail
 
 # The function, its correct and its faulty text, the run, and the start of the failure.
 BUGS = {
-    "data is not synced": (T._is_covered_group, "all(map", "list(map", MIXED, TAIL),
+    "data is not synced": (
+        T._is_covered_group,
+        "all(map(self._is_lock_command, commands))",
+        "True",
+        MIXED,
+        TAIL,
+    ),
     "a lease's grant is not synced": (
         T._is_lock_command,
         "acts_for_lease(operation)",
@@ -46,7 +52,7 @@ BUGS = {
     ),
     "a lock_delay is ignored": (
         T._is_covered_lock,
-        "resource.machine.folkmoot_may_delay",
+        "machine.folkmoot_may_delay",
         "False",
         MIXED,
         TAIL,
@@ -56,6 +62,34 @@ BUGS = {
         "reference[3].get(_DELAY)",
         "0",
         MIXED,
+        TAIL,
+    ),
+    "a resize is not synced": (
+        T._is_lock_command,
+        "not in _LOCK_COMMANDS",
+        "not in {*_LOCK_COMMANDS, 'resize'}",
+        LOCKS,
+        TAIL,
+    ),
+    "other permits are not synced": (
+        T._is_lock_command,
+        "reference[3].items() <= resource.config.items()",
+        "True",
+        LOCKS,
+        TAIL,
+    ),
+    "a session's earlier permits are not synced": (
+        T._is_covered_lock,
+        "resource.is_contested",
+        "False",
+        LOCKS,
+        TAIL,
+    ),
+    "a semaphore's waiters are not counted": (
+        T._is_covered_lock,
+        "machine.folkmoot_waiter_count",
+        "0",
+        LOCKS,
         TAIL,
     ),
     "waiters need no receipt": (T._is_covered_lock, "resource.sessions", "set()", LOCKS, TAIL),
@@ -183,7 +217,7 @@ def test_a_token_that_is_ahead_of_the_index_is_synced(monkeypatch):
         world.scheduler.at(1.0, run_ahead)
 
     simulate(LOCKS, script)
-    faulty = _rewritten(T._is_covered_lock, "resource.machine.stays_until", "0")
+    faulty = _rewritten(T._is_covered_lock, "machine.stays_until", "0")
     monkeypatch.setattr(T._is_covered_lock, "__code__", faulty)
     assert fails_by(TAIL, LOCKS, script)
 

@@ -226,7 +226,7 @@ def test_a_client_that_a_quota_refuses_may_pause_as_documented(
         world.scheduler.at(1.0, set_quota, 2)
         world.scheduler.at(2.0, restart)
 
-    monkeypatch.setattr("folkmoot.core.session.refusal.slower", lambda _: pause_s)
+    monkeypatch.setattr("folkmoot.client.session.refusal.slower", lambda _: pause_s)
     options = Options(seed=1, nodes=1, clients=1, work_rate=1.0, policy_rate=1e-9)
     options = attrs.evolve(options, duration_s=duration_s, session_timeout_s=4.0)
     if is_allowed:

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from folkmoot.core.session.addresses import Addresses
+from folkmoot.client.session.addresses import Addresses
 from tests.search.sim.scripts import parts
 from tests.search.sim.serving import BUSY, cut_off_from_the_members, vanishes
 from tests.search.sim.simulation import simulate

@@ -14,6 +14,8 @@ from typing import Any
 
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.codec import pack_checked
+from folkmoot.core.protocol.frame import FRAME_HEADER, FrameReader
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
     FINISH_UPGRADE,
@@ -25,11 +27,9 @@ from folkmoot.core.replica.member_frames import (
     decode_consensus,
     decode_forward,
 )
-from folkmoot.core.server.link_monitor import PING, RECEIPT
 from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
 from folkmoot.core.state.access.policy import QUOTAS
-from folkmoot.transport.codec import pack_checked
-from folkmoot.transport.frame import FRAME_HEADER, FrameReader
+from folkmoot.server.link_monitor import PING, RECEIPT
 from tests.search.sim.scheduler import Scheduler
 from tests.support.raft.notation import show
 from tests.support.tables import TABLES

@@ -5,11 +5,11 @@ from collections import deque
 from functools import partial
 
 from folkmoot.core.raft import Raft
-from folkmoot.core.server.applied_log import AppliedLog
-from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.backups.live_copy import open_copy
+from folkmoot.server.applied_log import AppliedLog
+from folkmoot.server.startup import Environment, build_replica
+from folkmoot.server.storage.backups.live_copy import open_copy
 from tests.search.sim.checks import Violation
 from tests.search.sim.fragile import Fragile
 from tests.support.core.members import Desk, finish

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.snapshot_data import SnapshotSource
-from folkmoot.core.raft import Configuration, Message, Raft, Ready
+from folkmoot.core.raft import Configuration, Message, Raft, Ready, Write
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.types import NodeId
@@ -31,9 +31,15 @@ class WatchedRaft(Raft):
 
     def ready(self) -> Ready:
         ready = super().ready()
-        if ready.is_news:
+        if ready:
             self.member.checks.ready(self.member, ready)
         return ready
+
+    def take_writes(self) -> list[Write]:
+        ready = Ready()
+        ready.commit_index, ready.writes = self.state.commit_index, super().take_writes()
+        self.member.checks.ready(self.member, ready)
+        return list(ready.writes)
 
     def install(
         self, index: int, term: int, log_time: int, configuration: Configuration, now: float

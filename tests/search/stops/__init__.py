@@ -1,4 +1,4 @@
-"""Stops random async bodies at random moments, and checks the rules of `core/cancellation`.
+"""Stops random async bodies at random moments, and checks the rules of `runtime/cancellation`.
 
 bodies   makes, shrinks and prints the bodies
 running  runs one under a grant in virtual time, and records when each statement ran

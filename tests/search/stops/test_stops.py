@@ -2,9 +2,9 @@
 
 import pytest
 
-from folkmoot.core.cancellation import anyio_scopes, block_scope
-from folkmoot.core.cancellation.block_scope import BlockScope
 from folkmoot.primitives.grants.guard import TaskGuard
+from folkmoot.runtime.cancellation import anyio_scopes, block_scope
+from folkmoot.runtime.cancellation.block_scope import BlockScope
 from tests.search.stops.bodies import Statement, block
 from tests.search.stops.rules import Fault
 from tests.search.stops.running import Case

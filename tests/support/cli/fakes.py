@@ -4,7 +4,7 @@ import io
 from typing import Any
 
 from folkmoot.core.errors import ConnectionLost
-from folkmoot.views.members import ClusterView, merge
+from folkmoot.server.reports.members import ClusterView, merge
 
 MEMBERS = [
     {

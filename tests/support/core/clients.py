@@ -9,7 +9,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from folkmoot.core.client.client import Client, ResourceHandle
+from folkmoot.client.client import Client, ResourceHandle
 from folkmoot.core.config import ClientConfig
 from folkmoot.transport.memory import MemoryNetwork
 from tests.support.core.lone_node import LoneNode, in_memory

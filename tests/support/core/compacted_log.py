@@ -2,7 +2,7 @@
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.snapshot_data import Frozen, RecordKey, SnapshotSource
-from folkmoot.core.storage.disk.memory import MemoryFiles
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.storage.harness import Log
 
 
@@ -10,7 +10,7 @@ class CompactedLog:
     """A log whose snapshot files are written by the real compaction."""
 
     def __init__(self) -> None:
-        self._files = MemoryFiles()
+        self._files = FaultyFiles()
         self._log = Log(self._files)
         self._log.commit(term=1)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import DIRECTORY, hash_secret
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.confirmation import WILL_CONFIRM_BIT, WILL_CONFIRM_REQUESTS
 from folkmoot.core.protocol.lease_scope import LEASE_LEVEL, LEASE_TTL_MIN_MS, LeaseScope
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
@@ -14,7 +15,6 @@ from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
 from folkmoot.core.state.leases.table import BOOT_TICK, Lease
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.sessions.table import Session, encode_open, encode_process_exit
-from folkmoot.transport.codec import pack
 from tests.support.core.dry_run import would_commit
 from tests.support.core.histories import REGISTRY, History
 from tests.support.tables import TABLES

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from folkmoot.core.errors import FolkmootError, NotAMember, RemoteProtocolError
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import FrameReader
 
 
 def greet(ours: Replica, theirs: Replica, expected: NodeId) -> Met | FolkmootError:

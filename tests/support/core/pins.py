@@ -22,7 +22,7 @@ APART = {"Batch", "FrameReader", "Journal", "LimitsConfig", "MemberTypes", "admi
 """`applying` skips the modules that define these names. They do not affect the replicated state, or
 other tests check that their formats and settings stay the same.
 """
-UNREPLICATED = ("lazy_attrs", "loggers", "replay_cost")
+UNREPLICATED = ("lazy_attrs", "replay_cost")
 """Modules that `applying` skips, because they do not affect the results of log entries."""
 RECOVERY = frozenset({"Freeze", "Restore", "encode_findings"})
 """By default, `applying` skips the modules that define these names, because they apply no log

@@ -15,6 +15,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.protocol.client_frames import decode_operations
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.protocol.snapshot_data import ONE, Frozen, Items, RecordKey, RecordKind
@@ -22,7 +23,6 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
 from folkmoot.core.state.snapshot_freeze import Freeze, record_of
-from folkmoot.transport.codec import unpack
 
 BLOCK = 5
 """Entries in each `Items` block. It is small, so that tests have several blocks."""

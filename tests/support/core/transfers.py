@@ -10,11 +10,11 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot.frames import Ask, Chunk, decode_snapshot, encode_snapshot, is_snapshot
-from folkmoot.core.storage.snapshots.stored_snapshot import file_names
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.storage.snapshots.stored_snapshot import file_names
 from tests.support.core.members import STORAGE, Members, OneMember, Wired
 
 CHUNK_BYTES = 250

@@ -12,8 +12,8 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state.machine import Machine
-from folkmoot.transport.codec import pack
 from tests.support.core.scratch import REGISTRY
 
 

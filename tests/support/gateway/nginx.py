@@ -1,6 +1,5 @@
-"""nginx with the configuration in the manual."""
+"""nginx with the supplied configuration."""
 
-import re
 import shutil
 import subprocess
 from contextlib import contextmanager
@@ -9,14 +8,14 @@ from folkmoot.cli.local.ports import free_ports
 from folkmoot.settings import certificates
 from tests import ROOT
 
-MANUAL = ROOT / "docs" / "gateway.md"
+CONFIGURATION = ROOT / "deploy" / "nginx.conf"
 
 
 @contextmanager
 def nginx(directory, gateway_ports, directives=""):
-    """Run the manual's configuration on free ports. Yield the one that it listens on."""
+    """Run the supplied configuration on free ports. Yield the one that it listens on."""
     (port,) = free_ports(1)
-    text = re.search(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+    text = CONFIGURATION.read_text()
     for old, new in zip((7480, 7481), gateway_ports, strict=True):
         text = text.replace(f":{old}", f":{new}")
     assert "listen 443 " in text

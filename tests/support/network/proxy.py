@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from folkmoot.transport.address import parse_address
+from folkmoot.core.protocol.address import parse_address
 
 
 @contextmanager

@@ -10,7 +10,7 @@ import anyio.lowlevel
 
 import folkmoot
 from folkmoot.core.errors import ConnectionLost
-from folkmoot.transport.address import parse_address
+from folkmoot.core.protocol.address import parse_address
 from folkmoot.transport.dialer import Dialer
 from folkmoot.transport.memory import MemoryTransport
 from folkmoot.transport.resolver import Resolver

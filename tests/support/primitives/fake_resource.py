@@ -2,7 +2,7 @@
 
 A test can act for other sessions in `meanwhile`. It is called before each command or query takes
 effect, and again before the caller gets the result. Events are delivered as
-`core/client/resource.py` promises: in log order, before any result with a higher index, and before
+`client/resource.py` promises: in log order, before any result with a higher index, and before
 reads at their own index.
 """
 
@@ -18,15 +18,16 @@ from typing import Any
 
 from anyio.lowlevel import checkpoint
 
-from folkmoot.core.client.resource import name_of
+from folkmoot.client.resource import name_of
+from folkmoot.client.session.effects import StateChange
+from folkmoot.client.session.events import LAST_EVENTS, Event
+from folkmoot.client.session.requests import Ending, RequestTable
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
-from folkmoot.core.runtime.backend import running_backend
-from folkmoot.core.session.effects import StateChange
-from folkmoot.core.session.events import LAST_EVENTS
-from folkmoot.core.session.requests import Ending, RequestTable
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Consistency
+from folkmoot.runtime.backend import running_backend
 from tests.support.primitives.harness import Harness
 
 _TASKS = set()
@@ -69,8 +70,11 @@ class FakeResource:
         self.target = object()
         self.type_name = harness.kind.type_name
         self.client = SimpleNamespace(
+            events_complete_at=0,
+            turned_at=0.0,
             directory=SimpleNamespace(query=self._owes_resync),
             requests=RequestTable(SimpleNamespace(outbox={})),
+            core=SimpleNamespace(feature_level=0),
             unreported={},
             random=Random(1),
             numbers=itertools.count(1),
@@ -154,7 +158,7 @@ class FakeResource:
         if kind in LAST_EVENTS:
             self.client.requests.resource_ended(self, Ending(kind, index, payload))
         else:
-            self.client.requests.publish(self, index, kind, payload)
+            self.client.requests.publish(self, Event(index, kind, payload, len(pack(payload))))
 
     def cut(self) -> None:
         """Simulate an overflow: drop undelivered events, end subscriptions and send a resync."""

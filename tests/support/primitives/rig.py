@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio.lowlevel
 
-from folkmoot.core.client.client import Client, ResourceHandle
+from folkmoot.client.client import Client, ResourceHandle
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.primitives.coordination.election import Election
 from folkmoot.primitives.data.counter import Counter

@@ -12,11 +12,11 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     encode_commands,
 )
+from folkmoot.core.protocol.frame import Frame, FrameReader
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import Frame, FrameReader
 from tests.support.core.members import Members
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.protocol.client_frames import FrameType, decode
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.levels import calls_of
 from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.messages import Append
@@ -17,8 +18,7 @@ from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import FrameReader
-from folkmoot.views.members import merge
+from folkmoot.server.reports.members import merge
 from tests.support.core.members import Members, OneMember
 from tests.support.core.scratch import Log
 

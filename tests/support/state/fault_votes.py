@@ -69,4 +69,4 @@ QUORUMS = [frozenset(map(NodeId, (1, 2, 3)))]
 
 
 def failed(fault: Fault) -> Applied:
-    return Applied(failed=[ResourceFailed("map 'm'", fault, None)])
+    return Applied(notices={ResourceFailed: [ResourceFailed("map 'm'", fault, None)]})

@@ -8,8 +8,8 @@ import attrs
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.storage.harness import Log, batches
 
 A, B = HardState(1, NodeId(1)), HardState(2, NodeId(5))
@@ -86,7 +86,7 @@ SCENARIOS = {
 }
 
 
-def check(files: MemoryFiles, step: Step) -> None:
+def check(files: FaultyFiles, step: Step) -> None:
     """Check that recovery finds one of the step's allowed outcomes, and that writes then work."""
     log = Log(files)
     found = log.all()

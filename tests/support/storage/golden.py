@@ -8,17 +8,17 @@ from typing import Any
 import attrs
 
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.transport.codec import pack
+from folkmoot.server.storage.log_store import LogStore
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.storage.harness import SMALL, Log, batch, batches
 from tests.support.storage.history import trim
 
 
 def golden_disk() -> dict[str, bytes]:
     """Build a disk that covers the log format: two terms, a roll-over, a truncation and a mark."""
-    files = MemoryFiles()
+    files = FaultyFiles()
     log = Log(files)
     log.commit([batch(1, count=3), *batches(4, 6)], term=1, vote=2)
     log.commit(batches(6, 7, 3), term=3, truncate_after=5)
@@ -29,7 +29,7 @@ def golden_disk() -> dict[str, bytes]:
 
 def golden_compacted_disk() -> dict[str, bytes]:
     """Build a disk that covers the snapshot format, with wholly and partly superseded entries."""
-    files = MemoryFiles()
+    files = FaultyFiles()
     log = Log(files, attrs.evolve(SMALL, compaction_dead_share=0.9))
     named = [["a", "map", 1, {}], "set", [["k1"]]]
     many = [1, "many", [["k2", "k3", "k4"]]]

@@ -9,11 +9,11 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.disk.files import Files
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.log.segment import HEADER_BYTES, SUBDIR
-from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
+from folkmoot.server.storage.disk.files import Files
+from folkmoot.server.storage.log.segment import HEADER_BYTES, SUBDIR
+from folkmoot.server.storage.log_store import LogStore
+from tests.support.storage.faulty_files import FaultyFiles
 
 Disk = Callable[[], Files]
 """A function that opens the same disk on every call."""
@@ -36,7 +36,7 @@ def open_log(
     return LogStore.open(files, config, identity)
 
 
-class Watched(MemoryFiles):
+class Watched(FaultyFiles):
     """An in-memory disk that records writes to log segments, and released files."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Watched(MemoryFiles):
         self.released.append(name)
 
 
-def lose_power(files: MemoryFiles) -> None:
+def lose_power(files: FaultyFiles) -> None:
     """Lose all that was not synced."""
     files.crash(Random(0), survive=0.0)
 
@@ -104,7 +104,7 @@ class Log:
         return list(self.store.batches())
 
 
-class WatchedFiles(MemoryFiles):
+class WatchedFiles(FaultyFiles):
     """An in-memory disk that records each (operation, file name), in order."""
 
     def __init__(self) -> None:

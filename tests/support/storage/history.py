@@ -17,12 +17,12 @@ from unittest import mock
 import attrs
 
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.protocol.snapshot_data import Frozen, Items, Ledger, SnapshotSource
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.snapshots import compaction, incoming_snapshot, snapshot_output
-from folkmoot.core.storage.snapshots import snapshot_file as snapshot_file
-from folkmoot.transport.codec import pack
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.storage.snapshots import compaction, incoming_snapshot, snapshot_output
+from folkmoot.server.storage.snapshots import snapshot_file as snapshot_file
 
 Contents = tuple[list[tuple[int, int, bytes]], list["Entry"]]
 """A snapshot's records and live entries, in order."""

@@ -10,11 +10,11 @@ import attrs
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.disk.files import Files
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.snapshots.archive import Archive
-from folkmoot.core.storage.snapshots.incoming_snapshot import Incoming
+from folkmoot.server.storage.disk.files import Files
+from folkmoot.server.storage.log_store import LogStore
+from folkmoot.server.storage.snapshots.archive import Archive
+from folkmoot.server.storage.snapshots.incoming_snapshot import Incoming
+from tests.support.storage.faulty_files import FaultyFiles
 from tests.support.storage.harness import SMALL, open_log
 from tests.support.storage.history import Compactor, Contents, contents, equal, small_steps
 
@@ -23,7 +23,7 @@ def begun(
     seed: int, files: Files | None = None, config: StorageConfig = SMALL, **options: Any
 ) -> Compactor:
     """Return a `Compactor` with an empty log in term 1, on `files` or a new in-memory disk."""
-    store = open_log(files or MemoryFiles(), config)
+    store = open_log(files or FaultyFiles(), config)
     store.write([Write(1, HardState(1, None))])
     store.sync()
     compactor = Compactor(store, Random(seed), **options)
@@ -102,8 +102,8 @@ def install(store: LogStore, source: Source, number: int) -> None:
     store.sweep()
 
 
-def disk_of(store: LogStore) -> MemoryFiles:
-    assert isinstance(store._files, MemoryFiles)
+def disk_of(store: LogStore) -> FaultyFiles:
+    assert isinstance(store._files, FaultyFiles)
     return store._files
 
 

@@ -1,6 +1,6 @@
 """Reading the log of `folkmoot.sync`, whose records a separate thread delivers."""
 
-from folkmoot.core.diagnostics import loggers
+from folkmoot.runtime import loggers
 from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
 

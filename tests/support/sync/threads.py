@@ -20,8 +20,7 @@ import anyio.from_thread
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.client.observers import StateChanges
-from folkmoot.core.runtime.backend import running_task
+from folkmoot.client.observers import StateChanges
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 from folkmoot.primitives.coordination.group import Membership
 from folkmoot.primitives.coordination.registry import Registration
@@ -29,6 +28,7 @@ from folkmoot.primitives.grants.guarded_grant import Guarded
 from folkmoot.primitives.locking.locks import Locks
 from folkmoot.primitives.messaging.topic import Consumer, Messages
 from folkmoot.primitives.watching.watch import Watch
+from folkmoot.runtime.backend import running_task
 
 PROXIES = [
     name

@@ -16,11 +16,11 @@ from typing import Any
 import anyio
 
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.frame import Frame, encode_frame
+from folkmoot.core.protocol.link import Link, Listener
 from folkmoot.settings.certificates import issue, make_authority
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.frame import Frame, encode_frame
-from folkmoot.transport.link import Link, Listener
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from folkmoot.transport.tcp import TcpTransport
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 def freeze():
     """Retry without yielding after the cluster has been replaced. A restore over TCP shows it."""
     from folkmoot import OtherCluster
-    from folkmoot.core.client.background import BackgroundRetry, logger
+    from folkmoot.client.background import BackgroundRetry, logger
 
     original = BackgroundRetry.after
 

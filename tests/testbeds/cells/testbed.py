@@ -17,7 +17,7 @@ import anyio
 
 import folkmoot
 from folkmoot.cli.common.members import ask
-from folkmoot.system.processes import ending
+from folkmoot.runtime.system.processes import ending
 from tests.testbeds.cells.clock import Clock
 from tests.testbeds.cells.disk import Disk
 from tests.testbeds.cells.network import Host

@@ -8,6 +8,7 @@ from tests.testbeds.deploy.manual import DEPLOY
 from tests.testbeds.deploy.mistakes import Mistake
 
 BUILD = DEPLOY.line("docker build")
+SINGLE = DEPLOY.block("docker run")
 RUN = DEPLOY.line("docker run")
 UP = DEPLOY.line("compose up --build")
 STATUS = DEPLOY.line("compose exec folkmoot-1")
@@ -55,16 +56,19 @@ class Compose(Deployment):
         self.on("docker", BUILD)
 
     def set_up(self):
-        """Add TLS, and drop the builds and published ports so that projects can run together."""
+        """Use known certificates, and drop builds and ports so that projects can run together."""
         reset = "{build: !reset null, ports: !reset [], image: folkmoot, pull_policy: never}"
-        services = ", ".join(f"folkmoot-{node}: {reset}" for node in NODES)
+        names = "certs", *(f"folkmoot-{node}" for node in NODES)
+        services = ", ".join(f"{name}: {reset}" for name in names)
         self.run(f"""echo 'services: {{{services}}}' >private.yaml
             cp -a /shared/certs .; chgrp -R 7400 certs; chmod -R g+rX certs""")
         mount = {"volumes": [f"{self.directory}/certs:/certs:ro"]}
-        secure = {"FOLKMOOT_TLS_INSECURE": "false"}
-        self._override(
-            "tls.json", lambda node: mount | {"environment": secure | {TLS: f"/certs/node-{node}"}}
-        )
+
+        def by_variable(node):  # a mistake can change a variable, but not an option
+            command = ["server", "--node-id", str(node)]
+            return mount | {"command": command, "environment": {TLS: f"/certs/node-{node}"}}
+
+        self._override("tls.json", by_variable)
 
     def _override(self, name, service):
         self.write(name, {"services": {f"folkmoot-{node}": service(node) for node in NODES}})
@@ -84,7 +88,8 @@ class Compose(Deployment):
 
     def roll(self, succeeds=True):
         as_admin = ROLL.where(DRAIN, f"-e {TLS}=/certs/client-admin {DRAIN}")
-        return self.run(as_admin if "tls.json" in self.files else ROLL, succeeds)
+        by_variable = as_admin.where(' --tls "/certs/node-$node"', "")
+        return self.run(by_variable if "tls.json" in self.files else ROLL, succeeds)
 
     repair_installation, repair_rollout = install, roll
 
@@ -110,11 +115,14 @@ class Compose(Deployment):
 
 def procedures(system):
     del system.files[1:]  # only the supplied file
-    system.holder_options = f"--network host -e FOLKMOOT_URL={HOST_URL}"
+    system.holder_options = (
+        f"--network host -v {system.name}_certs:/certs "
+        f"-e FOLKMOOT_URL={HOST_URL} -e {TLS}=/certs/client-app"
+    )
     _single_containers(system)
     with system.step("up"):
         system.install()
-        system.run(f"{STATUS}; curl -fsS -o /dev/null http://127.0.0.1:7420")
+        system.run(f"{STATUS}; curl -fsSk -o /dev/null https://127.0.0.1:7420")
         system.start_holder()
     with system.keeping_the_lock("rolling restart"):
         system.roll()
@@ -133,9 +141,10 @@ def _single_containers(system):
         return system.run(f"docker inspect -f {{{{.State.{field}}}}} {container}")
 
     with system.step("a single server"):
-        container = system.run(RUN)
+        system.run(SINGLE.where(BUILD, ""))
+        container = "folkmoot"
         until(lambda: state("Health.Status") == "healthy")
-        client = "docker run --rm --network host folkmoot"
+        client = f"{RUN}\nrun --rm --network host -e {TLS}=/certs/client-app folkmoot"
         system.run(f"{client} set settings colour blue; docker restart {container}")
         until(lambda: state("Health.Status") == "healthy")
         assert system.run(f"{client} get settings colour") == "blue"
@@ -143,9 +152,9 @@ def _single_containers(system):
         assert state("ExitCode") == "0"
     with system.step("a server that waits to join is alive, and stops when told"):
         join = "server --address 127.0.0.1:7410,127.0.0.1:7400 --join 127.0.0.1:7401"
-        container = system.run(f"{RUN.where('-v folkmoot:', '-v ')} {join}")
+        container = system.run(f"{RUN.where('-v folkmoot:', '-v ')}\nrun -d folkmoot {join}")
         until(lambda: "joining the cluster at" in system.run(f"docker logs {container}"))
-        probe = f"docker exec {container} curl -fsS http://127.0.0.1:7420/health"
+        probe = f"docker exec {container} curl -fsSk https://127.0.0.1:7420/health"
         system.run(f"{probe}/live")
         system.run(f"{probe}/ready", succeeds=False)
         system.run(f"docker stop {container}")

@@ -18,7 +18,7 @@ def with_hosts(script):
     return script
 
 
-CERTIFICATES = with_hosts(DEPLOY.block("certs init"))
+CERTIFICATES = with_hosts(DEPLOY.block("certs init --cluster"))
 CONNECT, _, STATUS = with_hosts(DEPLOY.block("export FOLKMOOT_URL")).rpartition("\n")
 INSTALL_PACKAGE, *CONFIGURE, START = DEPLOY.block("python3 -m venv").splitlines()
 ROLL = DEPLOY.block("systemctl restart")

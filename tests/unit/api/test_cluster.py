@@ -15,8 +15,8 @@ import trio
 import folkmoot
 from folkmoot.api.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
-from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
+from folkmoot.server.storage.disk.files import DirectoryFiles
 from tests.support.core.clients import in_virtual_time, world
 from tests.support.core.lone_node import over_tcp
 from tests.support.core.sample_machines import Shop
@@ -358,7 +358,7 @@ async def test_an_embedded_server_that_stops_tells_those_who_use_it(
     cluster = await folkmoot.open(tmp_path).start()
     with pytest.raises(folkmoot.LockLost):  # noqa: PT012 - the body ends, and then it is raised
         async with cluster.lock("l"):
-            monkeypatch.setattr("folkmoot.system.disk.sync_data", fail)
+            monkeypatch.setattr("folkmoot.runtime.system.disk.sync_data", fail)
             await cluster.counter("n").add(1)
     with pytest.raises(folkmoot.ClosedError, match=r"server has stopped.*the disk is gone"):
         await cluster.counter("n").add(1)

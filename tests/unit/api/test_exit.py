@@ -11,9 +11,9 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
-from folkmoot.core.cancellation import shelter
 from folkmoot.core.config import AdminConfig, Member, NodeConfig
-from folkmoot.node import Node
+from folkmoot.runtime.cancellation import shelter
+from folkmoot.server.node import Node
 from tests.support.polling import until
 
 CLEANUP_S = 0.05
@@ -229,7 +229,7 @@ async def test_close_does_not_wait_for_the_block_around_it(caplog):
 def test_close_does_not_wait_for_the_cancelled_task_that_awaits_it(
     monkeypatch, caplog, wrapper, in_block
 ):
-    monkeypatch.setattr("folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S", 0.5)
 
     async def main():
         cluster = await folkmoot.open("memory://").start()

@@ -12,11 +12,11 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.state.applying import transactions as together_module
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack
 from tests.support.core.scratch import Client, Log
 from tests.support.sampling import scaled
 from tests.support.tables import TABLES, drawn

@@ -12,10 +12,10 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.client.session.traffic import PAUSE_S
 from folkmoot.core.protocol.choice import CHOICES_MAX
 from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.replica.serving.command_gate import CommandGate
-from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
 from tests.support.sampling import scaled
 

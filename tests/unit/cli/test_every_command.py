@@ -13,7 +13,7 @@ from folkmoot.cli.common import members
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import JoinConfig
-from folkmoot.views.members import merge
+from folkmoot.server.reports.members import merge
 from tests.support.cli.fakes import MEMBERS, answer, view
 from tests.support.cli.runner import cli
 
@@ -70,7 +70,7 @@ OPENS_A_SESSION = [
 USES_ONLY_FILES = [
     *("certs init", "certs issue", "certs show", "completion", "config show"),
     *("config validate", "keyring init", "keyring rotate", "keyring show", "log check"),
-    *("log inspect", "log quarantine", "log replay", "log verify", "recover"),
+    *("log inspect", "log messages", "log quarantine", "log replay", "log verify", "recover"),
     *("snapshot inspect", "snapshot restore", "version"),
 ]
 OTHERS = [

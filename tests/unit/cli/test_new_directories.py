@@ -13,7 +13,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local import processes
 from folkmoot.core.config import AuditConfig
-from folkmoot.core.storage.new_directory import check_path
+from folkmoot.runtime.new_directory import check_path
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 

@@ -8,8 +8,8 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local import processes
+from folkmoot.runtime.system import volumes
 from folkmoot.shared.standalone import StandaloneNode
-from folkmoot.system import volumes
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 

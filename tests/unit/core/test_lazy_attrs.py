@@ -71,13 +71,15 @@ def test_a_mutable_class_is_unhashable_and_sets_its_slots_directly():
     assert Box.__setattr__ is object.__setattr__
 
 
-def test_an_interrupted_completion_is_resumed(point):
-    def interrupt(member):
-        deferred.decorators = ()
+def test_an_interrupted_completion_is_resumed(point, monkeypatch):
+    def interrupt(deferred):
+        if deferred._name != "__setattr__":
+            return member(deferred)
+        monkeypatch.undo()
         raise KeyboardInterrupt
 
-    deferred = vars(point)["__setattr__"]
-    deferred.decorators = (interrupt,)
+    member = lazy_attrs.Deferred.member
+    monkeypatch.setattr(lazy_attrs.Deferred, "member", interrupt)
     with pytest.raises(KeyboardInterrupt):
         point(1)
     with pytest.raises(attrs.exceptions.FrozenInstanceError):

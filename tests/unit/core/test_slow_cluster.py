@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 import folkmoot
+from folkmoot.server.reports.timeout_rule import needed_timeouts
 from folkmoot.testing import simulate
-from folkmoot.views.timeout_rule import needed_timeouts
 from tests.support.sampling import scaled
 from tests.support.slow_cluster import fail_over, slow_cluster
 

@@ -5,9 +5,9 @@ import shlex
 
 import pytest
 
-from folkmoot.core.diagnostics.printable import shell_word, with_safe_rule
+from folkmoot.core.diagnostics.printable import shell_word
+from folkmoot.core.diagnostics.server_texts import reword, with_safe_rule
 from folkmoot.core.errors import Deadlock
-from folkmoot.core.session.error_messages import reword
 from folkmoot.core.state.access.authorizer import denied
 
 LITERAL = ["users/ann", "o'hara $(id)", 'say "$HOME"', "a b; c", "größe", "{0}"]

@@ -8,7 +8,7 @@ from typing import Any
 import celery
 import django.conf
 import pytest
-from celery.schedules import schedule
+from celery.schedules import crontab, schedule
 
 from folkmoot.integrations.celery import Scheduler
 
@@ -98,3 +98,31 @@ def test_backend_cleanup_is_scheduled_unless_overridden(name):
     beat.close()
     assert set(beat.schedule) == {name, "celery.backend_cleanup"}
     assert beat.schedule[name].task == "own"
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("hour", "zones", "expected"),
+    [
+        ("9", ["Europe/Berlin", "America/New_York"], [(1, 8), (2, 14)]),
+        ("9", ["America/New_York", "Europe/Berlin"], [(1, 14), (2, 8)]),
+        ("9", ["Europe/Berlin", "Europe/Berlin"], [(1, 8), (2, 8)]),
+        ("*", ["Europe/Berlin", "America/New_York"], [(1, 8), (1, 9), (1, 14), (1, 15)]),
+    ],
+)
+def test_a_change_of_time_zone_repeats_no_run(hour, zones, expected, tmp_path, caplog):
+    sent = []
+    for day, utc_hour in (1, 7), (1, 8), (1, 9), (1, 14), (1, 15), (2, 8), (2, 14):
+        clock = partial(datetime, 2030, 1, day, utc_hour, 0, 1, tzinfo=UTC)
+        app = celery.Celery("shop", broker="memory://", set_as_current=False)
+        app.conf.update(folkmoot_url=str(tmp_path), result_expires=None, timezone=zones[bool(sent)])
+        times = crontab(0, hour, nowfun=lambda app=app, now=clock: now().astimezone(app.timezone))
+        app.conf.beat_schedule = {"bill": {"task": "bill", "schedule": times}}
+        beat = Scheduler(app)
+        beat.apply_entry = lambda entry, producer, at=(day, utc_hour): sent.append(at)
+        try:
+            beat.tick()
+        finally:
+            beat.close()
+    assert sent[:4] == expected
+    assert "in the future" not in caplog.text

@@ -13,6 +13,7 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, LimitExceeded
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.state.contract.signature import Count, Key, Operation, Rule, _Elements, rule_of
 from folkmoot.core.state.machine import Context, Machine, Registry, command
@@ -27,7 +28,6 @@ from folkmoot.primitives.maps import map_machine
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from folkmoot.transport.codec import pack
 from tests.support.core.scratch import Log
 from tests.support.primitives.harness import Harness
 from tests.support.tables import TABLES

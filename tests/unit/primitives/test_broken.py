@@ -6,7 +6,7 @@ import anyio
 import attrs
 import pytest
 
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.errors import LockLost, ResourceBroken
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives.data.counter_machine import CounterMachine

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core import errors
-from folkmoot.core.session.error_messages import reword
+from folkmoot.core.diagnostics.server_texts import reword
 from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine

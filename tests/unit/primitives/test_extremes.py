@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import CommandError, ConfigError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack
 from tests.support.primitives.harness import Harness
 from tests.support.sampling import scaled
 from tests.support.tables import TABLES, drawn

@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.watching.subscription_table import MISSED
-from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import Client, Log
 from tests.support.state.transactions import new_log, together
 

@@ -14,8 +14,8 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.protocol import choice
-from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.applying.entry_frame import EntryFrame
 from folkmoot.core.state.contract.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate

@@ -122,7 +122,7 @@ def test_every_field_of_every_class_is_a_setting_and_can_come_from_the_environme
         ("[raft", "moot.toml: Expected ']' at the end of a table declaration"),
         ("members = 1", "members is 1: write one [[members]] table for each"),
         ("[[members]]\nnode_id = 1", "a member lacks peer_address, client_address"),
-        ("[[members]]\nnode = 1", "a member has no setting node; did you mean node_id?"),
+        ("[[members]]\nnode = 1", "a member has no setting node; use node_id, peer_address"),
     ],
 )
 def test_an_invalid_setting_in_a_file_is_reported_with_the_file_name(text: str, said: str) -> None:
@@ -239,12 +239,12 @@ def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:
 @pytest.mark.parametrize("part", ["a.", "a \t. ", "'a.b'.", r'"a\"b".', '"".'])
 @pytest.mark.parametrize("line", ["%sz = 1", "[%sz]", "x = {%sz = 1}"])
 def test_a_very_long_key_is_rejected_before_parsing(part, line):
-    with pytest.raises(ConfigError, match="f: line 2 has a key with more than 200 parts"):
-        from_document("node_id = 1\n" + line % (part * 300), "f")
+    with pytest.raises(ConfigError, match="f: line 2 has a key with more than 1000 parts"):
+        from_document("node_id = 1\n" + line % (part * 1000), "f")
 
 
 @pytest.mark.parametrize("quote", ['"', "'", '"""', "'''"])
 def test_dots_in_strings_and_comments_are_accepted(quote):
-    dots = "a." * 300
+    dots = "a." * 1500
     given = from_document(f"# {dots}\n[client]\nname = {quote}{dots}{quote}", "f")
     assert given["client.name"].value == dots

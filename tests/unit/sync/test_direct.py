@@ -11,7 +11,6 @@ import selectors
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -20,20 +19,15 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.session.loan import CLOSES_MAX, DIRECT_CALL, OPERATION_BYTES_MAX
+from folkmoot.client.session.loan import CLOSES_MAX, DIRECT_CALL, OPERATION_BYTES_MAX
 from folkmoot.primitives.values import typed_fields, typed_values
 from folkmoot.primitives.values.interruption import raise_interruption
-from folkmoot.sync.direct import lender, patches
+from folkmoot.sync.direct import lender
 from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import Rival, serving
-from tools.generate_sync import DIRECT
+from tests.support.sync.direct import MARKS, WITHIN_S, connected, directly, lent, within_one_loan
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll"),
-]
-WITHIN_S = 20
-ATTEMPTS = 50
+pytestmark = MARKS
 
 
 @pytest.fixture(scope="module")
@@ -44,70 +38,8 @@ def rival() -> Iterator[Rival]:
 
 @pytest.fixture
 def cluster(rival: Rival, monkeypatch: pytest.MonkeyPatch) -> Iterator[folkmoot.sync.Cluster]:
-    monkeypatch.delitem(sys.modules, "opentelemetry.sdk", raising=False)
-    with folkmoot.sync.open(rival.url) as cluster:
-        cluster.wait_ready()
+    with connected(rival.url, monkeypatch) as cluster:
         yield cluster
-
-
-def lent(cluster: folkmoot.sync.Cluster) -> Any:
-    """Return the loan, once the event loop has offered one."""
-    loan_policy, ends_at = cluster.session().loan_policy, time.monotonic() + WITHIN_S
-    assert loan_policy is not None
-    while (loan := loan_policy.loan) is None:
-        assert time.monotonic() < ends_at, "the session was never lent"
-        loan_policy._pause = loan_policy._pause_left = 0
-        loan_policy.want()
-        thread.wake_loop()
-        time.sleep(0.002)
-    return loan
-
-
-def directly(cluster: folkmoot.sync.Cluster, function: Callable[[], Any]) -> Any:
-    """Return the result of a call that completed without the loop, whose timers can intervene."""
-    for _ in range(ATTEMPTS):
-        loan = lent(cluster)
-        progress, result = loan.progress, function()
-        if loan.progress is not progress and loan.pending is None and not loan.was_adopted:
-            return result
-    raise AssertionError("the call never took the direct path")
-
-
-def within_one_loan(cluster: folkmoot.sync.Cluster, function: Callable[[int], Any]) -> Any:
-    """Return the result of an attempt during which the event loop never woke."""
-    for attempt in range(ATTEMPTS):
-        loan = lent(cluster)
-        result = function(attempt)
-        if cluster.session().loan_policy.loan is loan:
-            return result
-    raise AssertionError("the event loop woke in every attempt")
-
-
-ARGUMENTS = {
-    "Map": {
-        "set create replace get_and_set": ("k", 1),
-        "touch": ("k", 600),
-        "size": (),
-        "": ("k",),
-    },
-    "Value": {"set create get_and_set": (1,), "": ()},
-    "Counter": {"set": (1,), "compare_and_set": (1, 2), "": ()},
-    "Set": {"size": (), "": ("k",)},
-    "RateLimiter": {"": ()},
-}
-
-
-@pytest.mark.parametrize("method", DIRECT)
-def test_each_listed_method_is_one_operation(cluster: folkmoot.sync.Cluster, method: str) -> None:
-    kind, name = method.split(".")
-    assert name in patches.DIRECT_METHODS
-    if kind == "RateLimiter":
-        proxy = cluster.rate_limiter(method, rate=1_000_000)
-    else:
-        proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
-    table = ARGUMENTS.get(kind, {"": ("k",)})
-    args = next(args for names, args in table.items() if name in names.split() or not names)
-    directly(cluster, lambda: getattr(proxy, name)(*args))
 
 
 def test_results_revisions_and_errors(cluster: folkmoot.sync.Cluster) -> None:
@@ -289,7 +221,7 @@ def test_rare_direct_calls_do_not_keep_a_busy_session_lent(cluster, monkeypatch)
     for _ in range(50):
         values.get("key")
         for _ in range(8):
-            values.keys()
+            values.configure(history=0)
     assert len(loans) < 250
 
 
@@ -340,7 +272,7 @@ def test_blocks_that_make_calls_need_no_event_loop(
         assert count_posts() > 0
         for pause in 0, 3, 20:
             for _ in range(20):  # these calls end all lending
-                values.keys()
+                values.configure(history=0)
             policy = cluster.session().loan_policy
             policy._pause = policy._pause_left = pause
             assert any(count_posts() == 0 for _ in range(2 * lender.PAUSE_CALLS_MAX))

@@ -189,7 +189,7 @@ def test_a_job_is_retried_after_its_variables_are_logged_and_freed(cluster, hand
 def test_the_ttl_replaces_a_thread_that_is_stuck_after_its_job_failed(
     cluster, handler, monkeypatch, stuck_in
 ):
-    monkeypatch.setattr("folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S", 0.1)
     unstuck, done, queue = threading.Event(), [], cluster.queue("jobs", retry_delay=0)
     if stuck_in == "log handler":
         handler.on_error = lambda error: unstuck.wait(50)

@@ -19,7 +19,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.session.requests import Ending
+from folkmoot.client.session.requests import Ending
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.runtime import statement, thread
 from tests.support.polling import wait_until

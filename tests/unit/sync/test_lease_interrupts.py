@@ -15,8 +15,8 @@ def interrupt_after(monkeypatch, owner, name):
     """Raise KeyboardInterrupt once, when a method has done its work."""
     method = getattr(owner, name)
 
-    def interrupted(self):
-        method(self)
+    def interrupted(self, *arguments):
+        method(self, *arguments)
         monkeypatch.undo()
         raise KeyboardInterrupt
 
@@ -40,7 +40,7 @@ ACQUIRE = {
 @pytest.mark.parametrize(
     ("how", "where"),
     [(how, (Call, "wait")) for how in ACQUIRE]
-    + [(how, (folkmoot.sync.Grant, "__enter__")) for how in ("hold", "locks")],
+    + [(how, (folkmoot.sync.Grant, "enter_block")) for how in ("hold", "locks")],
 )
 def test_ctrl_c_releases_only_its_own_grant(cluster, monkeypatch, how, where, is_repeated):
     lease, lock = cluster.lease(60), cluster.lock("x")

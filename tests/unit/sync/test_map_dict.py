@@ -110,6 +110,39 @@ def test_iteration_reads_one_revision(m):
     assert (list(pairs), list(values), list(items)) == ([("b", 2)], [2], [])
 
 
+@pytest.mark.parametrize(
+    "write",
+    [
+        "d['new'] = 1",
+        "del d['0099']",
+        "d.clear()",
+        "m.set('0000.copy', 1)",
+        "m.set('renamed', m.pop('0000'))",
+        "m.set('', m.pop('0099'))",
+        "m.clear()",
+    ],
+)
+def test_a_loop_over_many_keys_does_not_see_later_writes(m, write):
+    d, expected = m.as_dict(), [f"{n:04}" for n in range(100)]
+    d.update(dict.fromkeys(expected))
+    keys = iter(d)
+    first = next(keys)
+    exec(write, {"d": d, "m": m})
+    assert [first, *keys] == expected
+
+
+def test_popitem_reads_only_the_first_key(m, monkeypatch):
+    def counting_keys(self, **options):
+        read.extend(found := keys(self, **options))
+        return found
+
+    d, read, keys = m.as_dict(), [], type(m).keys
+    d.update({f"{n:04}": n for n in range(1000)})
+    monkeypatch.setattr(type(m), "keys", counting_keys)
+    assert d.popitem() == ("0000", 0)
+    assert read == ["0000"]
+
+
 def test_blocking_modify_and_wait_for(m):
     assert m.modify("k", lambda _: 1, ttl=60) == m.wait_for("k", equals=1, timeout=0)
     assert m.entry("k").ttl > 50

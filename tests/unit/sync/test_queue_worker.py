@@ -15,8 +15,8 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.cancellation import shelter
-from folkmoot.core.runtime import native
+from folkmoot.runtime import native
+from folkmoot.runtime.cancellation import shelter
 from tests.support.polling import wait_until
 from tests.support.processes import paused, run_python
 
@@ -269,7 +269,7 @@ def test_the_log_names_a_revoked_job_while_it_still_runs(jobs, caplog):
 PROGRAM = """
 import os, signal, sys, threading, time
 import folkmoot.sync
-folkmoot.core.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.5
+folkmoot.runtime.cancellation.shelter.CLEANUP_TIMEOUT_S = 0.5
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 jobs, begun = folkmoot.sync.open(sys.argv[1]).queue("jobs"), []
 

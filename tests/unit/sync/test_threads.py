@@ -76,10 +76,10 @@ def test_a_body_does_not_begin_if_its_grant_passes_on_as_it_is_entered(
     grant = lock.acquire()
     enter = grant._holder.enter
 
-    def enter_late() -> Any:
+    def enter_late(statement) -> Any:
         lock.extend(grant, 0.01)
         assert grant.lost.wait(30)
-        return enter()
+        return enter(statement)
 
     with mock.patch.object(grant._holder, "enter", enter_late), pytest.raises(folkmoot.LockLost):
         with grant:

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import folkmoot
-from folkmoot.core.server.member_loop import MemberLoop
+from folkmoot.server.member_loop import MemberLoop
 from folkmoot.testing import Simulation, simulate, virtual_time
 
 

@@ -11,8 +11,13 @@ from pathlib import Path
 import pytest
 
 from folkmoot.core.errors import StorageError
-from folkmoot.core.storage.disk.files import SPARES, DirectoryFiles
-from folkmoot.system.descriptors import KEPT, is_one_of_the_last, raise_limit, room_for_links
+from folkmoot.runtime.system.descriptors import (
+    KEPT,
+    is_one_of_the_last,
+    raise_limit,
+    room_for_links,
+)
+from folkmoot.server.storage.disk.files import SPARES, DirectoryFiles
 
 
 @contextmanager

@@ -10,8 +10,8 @@ import anyio
 import pytest
 
 from folkmoot.core.errors import ConfigError, ConnectionLost, UsageError
-from folkmoot.transport.frame import encode_frame
-from folkmoot.transport.link import UNSENT_HIGH_BYTES, Link
+from folkmoot.core.protocol.frame import encode_frame
+from folkmoot.core.protocol.link import UNSENT_HIGH_BYTES, Link
 from tests.support.transport.world import (
     BUG,
     FRAME_BYTES_MAX,

@@ -7,7 +7,7 @@ import anyio
 import pytest
 import trio.testing
 
-from folkmoot.transport.frame import encode_frame
+from folkmoot.core.protocol.frame import encode_frame
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.transport.world import SAFETY_S, Notes, World, frame
 

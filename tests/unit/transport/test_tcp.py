@@ -14,9 +14,9 @@ import anyio
 import pytest
 
 from folkmoot.core.errors import ConfigError, ConnectionLost, UsageError
+from folkmoot.core.protocol.frame import encode_frame
+from folkmoot.core.protocol.link import Link
 from folkmoot.transport import tcp
-from folkmoot.transport.frame import encode_frame
-from folkmoot.transport.link import Link
 from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.stream_link import StreamLink
 from folkmoot.transport.tcp import TcpTransport

@@ -74,6 +74,9 @@ containers:
           echo "a restore into this volume failed: delete the data volumes, then install again" >&2
           exit 1
         fi
+        {{- if eq $founders 1 }}
+        [ -e "$FOLKMOOT_DATA_DIR/MANIFEST" ] || folkmoot server --create --member "1=$(at 0)" "$@"
+        {{- end }}
         exec folkmoot server --node-id "$((n + 1))" \
           {{ range until $founders }}--member "{{ add1 . }}=$(at {{ . }})" {{ end }}"$@"
     {{- include "folkmoot.server" . | nindent 4 }}

@@ -1,4 +1,4 @@
-"""Decides what the rescue folder preserves (core/storage/backups/rescue_folder.py).
+"""Decides what the rescue folder preserves (server/storage/backups/rescue_folder.py).
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -81,6 +81,10 @@ class RescueKeeper:
             self._shrunk_at_bytes = disk.free_bytes
             if self._storage.status().get("past_bytes"):
                 self._storage.post(KeepPast(is_wanted=True), self._past_done)
+
+    def expire_past(self, log_time: int) -> None:
+        """Tell storage to drop what precedes `log_time`. Call this after `update_past`."""
+        self._storage.post(KeepPast(bool(self._keeps_past), log_time), self._past_done)
 
     def _past_done(self, error: StorageError | None) -> None:
         if error is not None:

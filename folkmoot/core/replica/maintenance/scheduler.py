@@ -4,7 +4,8 @@ Pure: no I/O, no clock, no randomness.
 
 Ordinary turns skip all of this. Each task reports its next deadline, and none is polled before the
 earliest one. A rare event that may create work calls `MaintenanceTimer.request`: a new leader, a
-session that opens or ends, a finished disk job, or an unusual frame.
+session that opens or ends, a finished disk job, or an unusual frame. A state machine's new
+deadline, such as a wait's timeout, is too frequent for that, and only moves the timer.
 """
 
 from __future__ import annotations

@@ -35,12 +35,12 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.levels import Calls, Levels
 from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack
 
 _LIST_CHARACTERS_MAX = 2000
 _RESTORE = "restored backup"

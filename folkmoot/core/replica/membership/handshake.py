@@ -30,7 +30,10 @@ from folkmoot.core.errors import (
     RemoteProtocolError,
     Unavailable,
 )
+from folkmoot.core.protocol.address import check_reachable
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
+from folkmoot.core.protocol.frame import encode_frame
 from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.protocol.releases import TOO_OLD
 from folkmoot.core.raft import Role
@@ -42,9 +45,6 @@ from folkmoot.core.replica.membership.founding import Introduction
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle, abandoned
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
 from folkmoot.core.types import NodeId
-from folkmoot.transport.address import check_reachable
-from folkmoot.transport.codec import is_dict_of, pack, unpack
-from folkmoot.transport.frame import encode_frame
 
 _Members = Mapping[NodeId, MemberInfo]
 
@@ -132,7 +132,7 @@ class PeerHandshake:
             **({"machines": reported.machines} if reported.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
             "has_keyring": bool(self._member.config.storage.keyring),
-            "receipts": True,  # see core/server/link_monitor.py
+            "receipts": True,  # see server/link_monitor.py
             "started_at": self._member.started_at,
             "election_timeout_ms": int(1000 * self._member.config.raft.election_timeout_s),
         }

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from folkmoot.core.errors import AnswerTooLarge, UsageError
 from folkmoot.core.protocol.client_frames import NIL, FrameType, answers_frame, error_fields
-from folkmoot.transport.codec import pack, pack_checked
+from folkmoot.core.protocol.codec import pack, pack_checked
 
 FRAME_BYTES = 256 << 10
 """No more results or events are added to a frame once it reaches this size. A frame always takes at

@@ -114,25 +114,39 @@ class Backlog:
 
     def turn(self, now: float, dispatch: Dispatch) -> None:
         """Handle each client's share of frames, until the turn's budget is spent."""
-        self.meter.work = 0
-        ends_at, clock = now + TURN_S, self._member.clock
-        for count, connection in enumerate(list(self.waiting), 1):
-            if self.meter.work >= TURN or (
-                count % _CLIENTS_PER_CLOCK_CHECK == 0 and clock() >= ends_at
-            ):
-                break
-            frames = self.waiting.pop(connection, None)
+        meter, waiting = self.meter, self.waiting
+        meter.work = 0
+        if len(waiting) == 1 and not (self._outstanding.size_bytes or self._ended or self._paused):
+            # One frame from one client, with no commands ahead of it, leaves nothing to schedule.
+            ((connection, arrived),) = waiting.items()
+            if len(arrived) == 1:
+                del waiting[connection]
+                meter.work = 1 + (len(arrived[0][2]) >> 10)
+                dispatch(connection, arrived, now)
+                return
+        for count, connection in enumerate(list(waiting), 1):
+            frames = waiting.pop(connection, None)
             if frames is None:
                 continue  # handling another client's frame closed this connection
-            taken = self._take_share(connection, frames, now, dispatch)
+            left = self._take_share(connection, frames, now, dispatch)
             if connection in self._ended:
-                self.meter.work += 1
+                meter.work += 1
                 self._table.closed(connection)
-            elif taken < len(frames) and connection in self._table.connections:
-                self.waiting[connection] = frames[taken:]
+            elif left and connection in self._table.connections:
+                waiting[connection] = left
             elif connection in self._paused:
                 self._paused.discard(connection)
                 connection.link.resume_reading()
+            if not waiting:
+                return
+            if meter.work >= TURN or (
+                count % _CLIENTS_PER_CLOCK_CHECK == 0 and self._member.clock() >= now + TURN_S
+            ):
+                break
+        self._limit_reading(now)
+
+    def _limit_reading(self, now: float) -> None:
+        """Pause the links of the clients whose frames this turn has left waiting."""
         for connection in self.waiting:
             self.meter.deferred_at = now
             if self._may_read_ahead(connection):
@@ -153,25 +167,24 @@ class Backlog:
 
     def _take_share(
         self, connection: ClientConnection, frames: list[Frame], now: float, dispatch: Dispatch
-    ) -> int:
-        """Handle a client's next frames, up to its work budget. Return how many were handled."""
-        end = self.meter.work + SHARE
-        outstanding = self._outstanding
-        taken = 0
-        for frame in frames:
-            if self.meter.work >= end:
-                break
-            if outstanding.size_bytes and self._must_wait(connection, frame):
+    ) -> list[Frame]:
+        """Handle a client's next frames, up to its work budget. Return the others."""
+        meter, outstanding = self.meter, self._outstanding
+        end = meter.work + SHARE
+        for taken, frame in enumerate(frames):
+            if taken and (meter.work >= end or connection not in self._table.connections):
+                return frames[taken:]
+            size_bytes = len(frame[2])
+            if outstanding.size_bytes + size_bytes > outstanding.uncontested_bytes and (
+                self._must_wait(connection, frame)
+            ):
                 if urgent := _extract_liveness(frames, taken):
-                    self.meter.work += len(urgent)
+                    meter.work += len(urgent)
                     dispatch(connection, urgent, now)
-                break
-            taken += 1
-            self.meter.work += 1 + (len(frame[2]) >> 10)
+                return frames[taken:]
+            meter.work += 1 + (size_bytes >> 10)
             dispatch(connection, [frame], now)
-            if taken < len(frames) and connection not in self._table.connections:
-                break
-        return taken
+        return []
 
     def _may_read_ahead(self, connection: ClientConnection) -> bool:
         """Whether to keep reading from a client whose commands are blocked, to find keep-alives.

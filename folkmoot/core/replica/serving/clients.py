@@ -15,6 +15,7 @@ from folkmoot.core.errors import (
     RemoteProtocolError,
 )
 from folkmoot.core.protocol.client_frames import (
+    COMMANDS,
     PROTOCOL_VERSION,
     READ,
     FrameType,
@@ -24,6 +25,7 @@ from folkmoot.core.replica.serving.backlog import Backlog
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.replica.serving.instant_reads import InstantReads
+from folkmoot.core.replica.serving.instant_writes import InstantWrites
 from folkmoot.core.replica.serving.output import ClientOutput
 
 Handler = Callable[[ClientConnection, bytes, float], None]
@@ -41,6 +43,7 @@ class Clients:
         backlog: Backlog,
         answers: ClientOutput,
         instant_reads: InstantReads,
+        instant_writes: InstantWrites,
         timer: MaintenanceTimer,
         handlers: Mapping[int, Handler],
     ) -> None:
@@ -48,22 +51,21 @@ class Clients:
         self.backlog = backlog
         self.answers = answers
         self._instant_reads = instant_reads
+        self._instant_writes = instant_writes
         self._timer = timer
         self._handlers = handlers
 
     def receive(self, connection: ClientConnection, frames: list[tuple[int, int, bytes]]) -> bool:
         """Accept a client's frames, and return whether the main loop must run to handle them.
 
-        A single read may be answered immediately instead. All other frames are queued.
+        A single frame of reads or commands may be handled immediately. All others are queued.
         """
-        if (
-            len(frames) == 1
-            and frames[0][0] == READ
-            and not self.backlog.waiting
-            and connection in self.table.connections
-            and self._instant_reads.answer(connection, frames[0][2])
-        ):
-            return False
+        if len(frames) == 1 and not self.backlog.waiting and connection in self.table.connections:
+            ((frame_type, _, body),) = frames
+            if frame_type == COMMANDS and self._instant_writes.accepts(connection):
+                return self._instant_writes.run(connection, body)
+            if frame_type == READ and self._instant_reads.answer(connection, body):
+                return False
         self.backlog.add(connection, frames)
         return True
 
@@ -73,16 +75,19 @@ class Clients:
         """Dispatch a client's frames in order. On an error, send it and close the connection."""
         try:
             for frame_type, _, body in frames:
-                handler = self._handlers.get(frame_type)
-                if handler is None:
-                    raise RemoteProtocolError(
-                        f"frame type {frame_type} from a client; "
-                        f"protocol version {PROTOCOL_VERSION} has no such request"
-                    )
-                if not connection.greeted and frame_type != FrameType.HELLO:
-                    raise RemoteProtocolError(f"{FrameType(frame_type).name} before HELLO")
-                if frame_type not in _ORDINARY:
-                    self._timer.request()
-                handler(connection, body, now)
+                if not (frame_type in _ORDINARY and connection.greeted):
+                    self._notice_unusual(connection, frame_type)
+                self._handlers[frame_type](connection, body, now)
         except FolkmootError as error:
             self.table.refuse(connection, error)
+
+    def _notice_unusual(self, connection: ClientConnection, frame_type: int) -> None:
+        """Request maintenance, or raise RemoteProtocolError if the client may not send this."""
+        if frame_type not in self._handlers:
+            raise RemoteProtocolError(
+                f"frame type {frame_type} from a client; "
+                f"protocol version {PROTOCOL_VERSION} has no such request"
+            )
+        if not connection.greeted and frame_type != FrameType.HELLO:
+            raise RemoteProtocolError(f"{FrameType(frame_type).name} before HELLO")
+        self._timer.request()

@@ -20,6 +20,7 @@ from folkmoot.core.protocol.client_frames import (
     decode,
     error_fields,
 )
+from folkmoot.core.protocol.codec import pack_answer
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.routing import Counts
@@ -30,7 +31,6 @@ from folkmoot.core.replica.serving.output import TURN_S, ClientOutput
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import Consistency
-from folkmoot.transport.codec import pack_answer
 
 BODY_BYTES_MAX = 512
 """The largest READ frame that may be answered on arrival. A larger frame takes the normal path

@@ -1,7 +1,7 @@
 """Estimates whether this server's load is delaying commands, rather than a disk or the network.
 
 Pure: no I/O, no clock, no randomness. It answers the latency probes that
-`core/session/congestion.py` describes.
+`client/session/congestion.py` describes.
 """
 
 from __future__ import annotations

@@ -250,7 +250,7 @@ class ClientSessions:
         if connection is not None:
             if connection.blocked_reads:
                 self._read_gate.release_reads(connection)
-            self._answers.mark_pending(connection)
+            self._answers.ready[connection] = None  # `mark_pending`, inlined for speed
 
     def session_opened(self, opened: Opened) -> None:
         """Send the outcome of an applied open request, if its client is still connected here."""

@@ -3,8 +3,8 @@
 Pure: no I/O, no clock, no randomness.
 
 A server validates a rule before it enters the log, whichever client sent it. The command line
-validates it too, because older servers do not. Rules are not validated here when the log is
-applied, so existing rules replay unchanged.
+validates it too. Rules are not validated here when the log is applied, so existing rules replay
+unchanged.
 """
 
 from __future__ import annotations

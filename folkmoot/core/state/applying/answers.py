@@ -10,7 +10,7 @@ from typing import Any
 
 from folkmoot.core.errors import SERVERS_OWN, CommandError, text_of
 from folkmoot.core.protocol.client_frames import error_fields
-from folkmoot.transport.codec import DEPTH_MAX, pack, unpack
+from folkmoot.core.protocol.codec import DEPTH_MAX, pack, unpack
 
 _ATOMS = frozenset({int, bool, type(None)})
 """Result types that need no copy, and count as a fixed size."""

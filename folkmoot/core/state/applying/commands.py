@@ -120,7 +120,7 @@ class CommandRunner:
 
     def apply(self, group: Group, index: int) -> None:
         """Apply a group whose first entry is `index`."""
-        payload, count = group.payload, group.count
+        payload, count, context = group.payload, group.count, self._context
         if len(payload) < COMMANDS_HEADER.size or count > GROUP_ENTRIES_MAX:
             self._frame.leave()  # no client can have sent this group, so none awaits a result
             return
@@ -131,32 +131,36 @@ class CommandRunner:
             return
         if session.touched < self._changes.period:
             self._changes.touch_session(session)
-        session.last_seen = self._context.time
+        session.last_seen = context.time
         self._sessions.acknowledge(session, low_water, event_index, index)
-        expected = session.sequence + 1
         try:
-            operations = group.decoded
-            if operations is None or len(operations) != count:
-                operations = _operations(group)
-            if self._context.faults.known:
-                operations = self._with_known_faults(operations, index)
-        except CommandError as error:
-            self._refuse(session_id, sequence, index, count, error)
+            operations = group.decoded or decode_operations(payload)
+            if len(operations) != count:
+                raise BadCommand(f"a group of {count} entries has {len(operations)} operations")
+        except (RemoteProtocolError, BadCommand) as error:
+            self._refuse(session_id, sequence, index, count, BadCommand(str(error)))
             return
-        if not 1 <= sequence <= expected:
-            text = f"session {session_id}: sequence {sequence} came where {expected} is next"
+        if context.faults.known:
+            operations = self._with_known_faults(operations, index)
+        if sequence != session.sequence + 1:
+            skipped = self._skip_unexpected(session, sequence, count, index)
+            if skipped == count:
+                return
+            operations, index = operations[skipped:], index + skipped
+        self._run(session, operations, index, is_checked=group.is_checked)
+
+    def _skip_unexpected(self, session: Session, sequence: int, count: int, index: int) -> int:
+        """Answer a group's commands that are duplicates or follow a gap, and return how many."""
+        expected = session.sequence + 1
+        if not 1 <= sequence < expected:
+            text = f"session {session.id}: sequence {sequence} came where {expected} is next"
             gap = SequenceGap(text, expected)
-            self._refuse(session_id, sequence, index, count, gap, Untaken.EARLY)
-            return
+            self._refuse(session.id, sequence, index, count, gap, Untaken.EARLY)
+            return count
         repeated = min(expected - sequence, count)
-        if repeated:
-            self._frame.applied.results += session.cached(sequence, sequence + repeated - 1, index)
-            self._frame.leave()
-            operations = operations[repeated:]
-        if operations:
-            if self._sessions.policy.quotas:
-                self._directory.quotas.begin_frame()
-            self._run(session, operations, index + repeated, is_checked=group.is_checked)
+        self._frame.applied.results += session.cached(sequence, sequence + repeated - 1, index)
+        self._frame.leave()
+        return repeated
 
     def _with_known_faults(self, operations: list[Any], index: int) -> list[object]:
         """Return the operations with a `FailingName` for each command that is known to fail.
@@ -178,37 +182,35 @@ class CommandRunner:
         self, session: Session, operations: list[Any], index: int, *, is_checked: bool
     ) -> None:
         """Apply the session's next commands, within the result cache's and the batch's limits."""
-        context, opened = self._context, session.opened
+        context, sessions = self._context, self._sessions
+        if sessions.policy.quotas:
+            self._directory.quotas.begin_frame()
         context.session, context.identity = session.id, session.identity
-        machine_context, time = context.machine_context, context.time
-        changes, period = self._changes, self._changes.period
-        bytes_max = self._sessions.kept.bound(self._limits.session_result_bytes_max)
-        bytes_free = initial_bytes_free = bytes_max - session.result_bytes
-        remaining = iter(operations[: self._room(session)])
+        result_room = sessions.kept.bound(self._limits.session_result_bytes_max)
+        result_room -= session.result_bytes
+        remaining, size_bytes = islice(operations, self._room(session)), 0
         values: list[object] = []
         errors: list[list[Any]] = []
         for operation in remaining:
-            if bytes_free <= 0:
+            if size_bytes >= result_room:
                 break
             context.index = index
             try:
-                if self._sessions.policy.is_active:
+                if sessions.policy.is_active:
                     self._directory.admit(context, operation)
-                resource_id = operation[0]
+                reference = operation[0]
                 if (
-                    type(resource_id) is int
+                    type(reference) is int
                     and len(operation) == 3
-                    and (resource := opened.get(resource_id)) is not None
+                    and (resource := session.opened.get(reference))
                     and not (resource.is_placeholder or resource.is_contested)
                 ):
-                    if resource.touched < period or resource.tallies:
-                        changes.touch_resource(resource)
-                    context.resource = resource
-                    machine_context.index, machine_context.time, machine_context.session = (
-                        index,
-                        time,
-                        session.id,
-                    )
+                    if resource.touched < self._changes.period or resource.tallies:
+                        self._changes.touch_resource(resource)
+                    context.resource, machine_context = resource, context.machine_context
+                    machine_context.index = index
+                    machine_context.time = context.time
+                    machine_context.session = session.id
                     _, name, args = operation
                     command = resource.commands.get(name)
                     if command and (is_checked or tuple(map(type, args)) in command.plain):
@@ -216,36 +218,32 @@ class CommandRunner:
                     else:
                         value = resource.call(machine_context, name, args)
                     kind = type(value)
-                    if kind not in _SMALL and (kind is not int or not INT_MIN <= value <= INT_MAX):
-                        value, size_bytes = carry(value)
-                        bytes_free -= size_bytes
+                    if not (INT_MIN <= value <= INT_MAX if kind is int else kind in _SMALL):
+                        value, value_bytes = carry(value)
+                        size_bytes += value_bytes
                 else:
-                    is_keyed = resource_id == DIRECTORY and operation[1] == ONCE
+                    is_keyed = reference == DIRECTORY and operation[1] == ONCE
                     apply = self._apply_keyed if is_keyed else self._apply_slow
-                    value, size_bytes = apply(session, operation, remaining, values, errors)
-                    bytes_free -= size_bytes
-                    index = context.index
+                    value, value_bytes = apply(session, operation, remaining, values, errors)
+                    size_bytes, index = size_bytes + value_bytes, context.index
             except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
-                fields, size_bytes = self._failed(error, operation)
+                value, (fields, value_bytes) = None, self._failed(error, operation)
                 errors.append([len(values), *fields])
-                bytes_free -= size_bytes
-                value = None
+                size_bytes += value_bytes
             values.append(value)
             index += 1
             if context.unsettled:
                 self._frame.leave()
                 if session.ended or context.budget.is_full:
                     break
-        if values:
-            size_bytes = (
-                initial_bytes_free - bytes_free + RESULTS_BYTES + ANSWER_BYTES * len(values)
-            )
+        if count := len(values):
+            size_bytes += RESULTS_BYTES + ANSWER_BYTES * count
             first = session.sequence + 1
             results = Results(session.id, first, index - 1, values, errors or None, size_bytes)
             session.keep(results)
             self._frame.applied.results.append(results)
-        if len(values) < len(operations):
-            self._refuse_rest(session, index, len(operations) - len(values))
+        if count < len(operations):
+            self._refuse_rest(session, index, len(operations) - count)
 
     def _apply_slow(
         self,
@@ -261,12 +259,13 @@ class CommandRunner:
         last, are appended to the given lists. Returns the last result, and the approximate size of
         all of them.
         """
-        if operation[0] != DIRECTORY or operation[1] != TOGETHER:
-            if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
+        reference = operation[0]
+        if reference != DIRECTORY or operation[1] != TOGETHER:
+            if type(reference) is list and CODEC_KEY in reference[3]:
                 # Check the client's codec here rather than in `_resolve_and_apply`. That method
                 # also applies the commands of an accepted transaction, which must not be rejected.
                 self._context.enter(self._directory.itself)
-                self._directory.check_claim(self._context, operation[0], {})
+                self._directory.check_claim(self._context, reference, {})
             return self._resolve_and_apply(session, operation)
         count, marker = operation[2][0], self._context.index
         operations = [*islice(following, count)]
@@ -549,19 +548,6 @@ class CommandRunner:
             f"(session_window is {self._limits.session_window}, "
             f"session_result_bytes_max {bytes_max})"
         )
-
-
-def _operations(group: Group) -> list[object]:
-    """Decode a group's operations. Raises BadCommand if they are malformed or miscounted."""
-    operations: list[Any] | None = group.decoded
-    if operations is None:
-        try:
-            operations = decode_operations(group.payload)
-        except RemoteProtocolError as error:
-            raise BadCommand(str(error)) from error
-    if len(operations) != group.count:
-        raise BadCommand(f"a group of {group.count} entries has {len(operations)} operations")
-    return operations
 
 
 def _session_expired(session_id: int) -> SessionExpired:

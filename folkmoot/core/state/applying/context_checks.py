@@ -7,9 +7,9 @@ feature level. `Deadlines` and `OwnedItems` check their own arguments.
 from __future__ import annotations
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state.applying.answers import INT_MAX
 from folkmoot.core.state.journal import NOTE_MAX
-from folkmoot.transport.codec import pack
 
 STALE_CONTEXT = (
     "a context was used after its call had returned: "
@@ -31,12 +31,17 @@ def check_note(what: str, session: int, token: int, waited_ms: int, why: str) ->
             f"of at most {NOTE_MAX} characters together"
         )
     (what + why).encode()  # fail now, rather than when the note is read
-    for number in (session, token, waited_ms):
-        if type(number) is not int or not 0 <= number <= INT_MAX:
-            raise UsageError(
-                f"note({what!r}, ...): session, token and waited_ms must be non-negative "
-                f"64-bit ints, not {number!r:.50}"
-            )
+    # All three are in range if their bitwise OR is.
+    if not (
+        type(session) is type(token) is type(waited_ms) is int
+        and 0 <= session | token | waited_ms <= INT_MAX
+    ):
+        numbers = session, token, waited_ms
+        wrong = next(one for one in numbers if type(one) is not int or not 0 <= one <= INT_MAX)
+        raise UsageError(
+            f"note({what!r}, ...): session, token and waited_ms must be non-negative "
+            f"64-bit ints, not {wrong!r:.50}"
+        )
 
 
 def check_item_count(count: int, count_max: int) -> None:

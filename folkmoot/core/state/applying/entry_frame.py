@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import takewhile
 
-from folkmoot.core.state.apply_results import Applied, Flooded
+from folkmoot.core.state.apply_results import Applied, Flooded, Resynced
 from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
@@ -65,7 +65,7 @@ class EntryFrame:
         self.work_allowance = 0
         """Extra work units, and extra deadlines, that each batch is allowed beyond its limits.
 
-        This is nonzero only to replay a log from before those limits (core/server/migration.py).
+        This is nonzero only to replay a log from before those limits (server/migration.py).
         """
         self._sessions = sessions
         self._directory = directory
@@ -78,20 +78,20 @@ class EntryFrame:
 
         `unproved_ms` is the part of the time since the previous batch that may not have passed.
         """
-        context = self.context
-        self.applied = Applied()
-        context.begin_batch(first_index, time, self.applied, self.work_allowance)
+        context, sessions = self.context, self._sessions
+        self.applied = applied = Applied()
+        context.begin_batch(first_index, time, applied, self.work_allowance)
         if unproved_ms:
             self._postpone_leases_and_lock_delays(unproved_ms)
-        if self._sessions.leases.by_number:
+        if sessions.leases.by_number:
             self.expire_leases()
         if self._deadlines.count_all:
             self._fire(self._deadlines.due)
-        if self._sessions.cut or self._sessions.leaving:
+        if sessions.cut or sessions.leaving:
             self._continue_cleanup()
         if context.effect == first_index:
             context.forget_effects()
-        return self.applied
+        return applied
 
     def _postpone_leases_and_lock_delays(self, by_ms: int) -> None:
         """Move the deadlines that keep two holders apart, and so must never come early."""
@@ -214,7 +214,7 @@ class EntryFrame:
         if context.outbox.flooded:
             if self.applied.flooded is None:
                 first = next(iter(context.outbox.flooded.values()))
-                self.applied.flooded = Flooded(first.describe(), len(first.sessions))
+                self.applied.add(Flooded(first.describe(), len(first.sessions)))
             context.outbox.settle_flooded()
         if context.maybe_unused:
             self._directory.collect(context.maybe_unused, context)
@@ -252,10 +252,9 @@ class EntryFrame:
                 context.move_to(last_index)
                 context.quarantine(resource, fault.call, KnownFault(fault))
             elif resource.fault is fault and all(
-                one.fault is not fault for one in context.faults.failed
+                one.fault is not fault for one in self.applied.failed
             ):
-                failed = ResourceFailed(resource.describe(), fault, KnownFault(fault))
-                context.faults.failed.append(failed)
+                self.applied.add(ResourceFailed(resource.describe(), fault, KnownFault(fault)))
         if context.unsettled:
             self.leave()
 
@@ -276,7 +275,7 @@ class EntryFrame:
             resource = self._directory.resources.get(resource_id)
             if resource is not None:
                 context.resync(resource, session)
-                self.applied.resyncs += 1
+                self.applied.add(Resynced(session.id, resource_id))
             # Do this after the resync. While the resource is in `lost`, its machine's
             # `cut_subscriptions` hook cannot queue more droppable events for the session.
             del lost[resource_id]

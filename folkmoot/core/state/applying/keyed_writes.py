@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import BadCommand, CommandError
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.idempotency import (
     FINGERPRINT_BYTES,
     KEY_REUSED,
@@ -22,7 +23,6 @@ from folkmoot.core.protocol.idempotency import (
 )
 from folkmoot.core.state.applying.fencing import check_scope
 from folkmoot.core.state.applying.transactions import Answers
-from folkmoot.transport.codec import pack, unpack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.applying.context import EntryContext

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.codec import pack, pack_checked
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.applying.context_checks import (
     pack_event,
@@ -22,7 +23,6 @@ from folkmoot.core.state.resources.result_checksums import ResultChecksums
 from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.work_budget import WorkBudget
-from folkmoot.transport.codec import pack, pack_checked
 
 if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes

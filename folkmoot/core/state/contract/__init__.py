@@ -8,4 +8,6 @@ their annotations into argument checks, and `hooks.py` finds the members that me
 name. Each operation then receives one of the interfaces in `contexts.py`.
 
 Applications' machines depend on these names, so they must stay compatible.
+
+May import `core.state` and the layers below it.
 """

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 
+from folkmoot.core.public_names import publish
+
 
 class QueryContext(Protocol):
     """The context of a query. `index` and `time` are those of the last applied entry."""
@@ -224,8 +226,8 @@ class Context(QueryContext, Protocol):
 
         Args:
             sessions: The recipients, in order. Ended sessions are skipped.
-            kind: The event's name. `"resync"`, `"deleted"` and `"broken"` need feature level 2.
-                Prefer other names: listeners also receive the server's events under these.
+            kind: The event's name. Avoid `"resync"`, `"deleted"` and `"broken"`, because listeners
+                also receive the server's events under these.
             payload: Plain data, encoded once for all recipients.
             keep: Never drop the event, as needed for grants. A session that cannot accept it is
                 ended.
@@ -325,3 +327,6 @@ class RestoreContext(Protocol):
             time: The log time, in milliseconds.
         """
         ...
+
+
+publish(globals())

@@ -36,6 +36,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import BadCommand, UsageError, text_of
+from folkmoot.core.public_names import publish
 
 DURATION_MAX_MS = 1 << 50
 """The longest duration, about 35,000 years."""
@@ -157,8 +158,11 @@ class _Elements:
 
     def under(self, limits: LimitsConfig) -> Check:
         rules = [rule.under(limits) for rule in self.rules]
+        unbounded = {kind for kind, checks in rules[0].checks.items() if not checks}
 
         def check(value: list[object] | dict[object, object]) -> str | None:
+            if type(value) is list and unbounded.issuperset(map(type, value)):
+                return None
             columns = (value,) if type(value) is list else (value, value.values())  # type: ignore[union-attr]
             for column, rule in zip(columns, rules, strict=True):
                 problem = rule.fault_among(column)
@@ -177,6 +181,8 @@ class Rule:
     """The accepted types, each with its bounds. None accepts any value."""
     checks: dict[type, tuple[Check, ...]] = attrs.field(factory=dict, eq=False, repr=False)
     """The checks for each type, which `under` compiles from the bounds."""
+    short: dict[type, int] = attrs.field(factory=dict, eq=False, repr=False)
+    """For each type that has only size checks, the `len()` up to which a value is valid."""
 
     def under(self, limits: LimitsConfig) -> Rule:
         """Return the rule with its checks compiled for a cluster with these limits."""
@@ -184,7 +190,12 @@ class Rule:
         checks = {
             kind: tuple(bound.under(limits) for bound in bounds) for kind, bounds in kinds.items()
         }
-        return Rule(self.kinds, checks)
+        short = {
+            kind: min(check.short(kind) for check in own if isinstance(check, SizeCheck))
+            for kind, own in checks.items()
+            if own and all(isinstance(check, SizeCheck) for check in own)
+        }
+        return Rule(self.kinds, checks, short)
 
     def without_bounds(self) -> Rule:
         """Return a rule that checks only types, including those of elements."""
@@ -226,9 +237,9 @@ class Rule:
         Checking in bulk takes about 20 ms for a million values instead of a second, even if only
         the last one is invalid.
         """
-        kinds = set(map(type, values))
         if self.kinds is None:
             return None
+        kinds = set(map(type, values))
         unexpected = kinds - self.kinds.keys()
         if unexpected:
             return self._type_mismatch(min(unexpected, key=_name))
@@ -239,8 +250,7 @@ class Rule:
             unchecked: Collection[Any] = values
             if len(kinds) > 1:
                 unchecked = [one for one in values if type(one) is kind]
-            if all(isinstance(check, SizeCheck) for check in checks):
-                short = min(check.short(kind) for check in checks if isinstance(check, SizeCheck))
+            if (short := self.short.get(kind)) is not None:
                 if max(map(len, unchecked)) <= short:
                     continue
                 unchecked = [one for one in unchecked if len(one) > short]
@@ -531,3 +541,6 @@ Index = Annotated[int, Between(0, INDEX_MAX)]
 """The index of an entry: a revision, a version, a token."""
 Request = Annotated[int, Between(1, INDEX_MAX)]
 """The number that a client assigned to one of its requests."""
+
+
+publish(globals())

@@ -102,7 +102,7 @@ class LeaseClock:
     logs an *anchor* in each Raft term: its host's boot ID, and the time since boot minus log time.
     If two anchors have the same boot ID, their difference is real time that log time missed.
 
-    The offset falls by any unproved downtime that log time counts (`core/server/downtime.py`).
+    The offset falls by any unproved downtime that log time counts (`server/downtime.py`).
     """
 
     offset_ms: int = 0

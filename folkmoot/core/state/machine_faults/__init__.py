@@ -14,7 +14,7 @@ Errors that may be local to one server (`SERVERS_OWN`) break nothing. That serve
 input can cause it on all servers. A server whose stack happened to be deeper learns the majority's
 outcome from the log.
 
-A call that exceeds its time limit raises `MachineTimeout` (core/server/hangs), which is also an
+A call that exceeds its time limit raises `MachineTimeout` (server/hangs), which is also an
 ordinary fault. `hung_queries.py` keeps clients from repeating a query that ended in that way.
 
 After a restart, a server may replay an entry with corrected code that no longer fails. It is
@@ -23,6 +23,8 @@ each call that failed.
 
 This module defines the errors and reports. Read `fault_log.py` next, which reproduces known faults,
 and then `votes.py`, in which members compare their outcomes.
+
+May import `core.state` and the layers below it.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class MachineFault(Exception):
 
     The message names the index, the resource, its type and the operation. `__cause__` is the
     machine's exception. Adding `fault` to the known faults of all members
-    (core/storage/metadata/known_faults.py) makes them break the resource instead of stopping.
+    (server/storage/metadata/known_faults.py) makes them break the resource instead of stopping.
     """
 
     def __init__(self, message: str, fault: Fault | None = None) -> None:
@@ -191,13 +193,21 @@ class NotSaved(TraceEvent):
 
 
 class BrokenMachine(Machine):
-    """Replaces a machine that failed. It has no operations, and stores only the fault."""
+    """Replaces a machine that failed. It has no operations, and none of that machine's state.
 
-    def __init__(self, fault: Fault) -> None:
-        self.fault = fault
+    `last_token` is that machine's last fencing token if it was ahead of the log, and otherwise 0.
+    """
+
+    def __init__(self, fault: Fault, last_token: int = 0) -> None:
+        self.fault, self._last_token = fault, last_token
+
+    @property
+    def stays_until(self) -> int:
+        """The index until which a new resource of this name could repeat a token."""
+        return self._last_token
 
     def snapshot(self) -> object:
-        """Return the fault: there is no other state."""
+        """Return the fault."""
         return self.fault.pack()
 
 

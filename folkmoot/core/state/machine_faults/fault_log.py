@@ -9,20 +9,18 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 
 from folkmoot.core.protocol.fault_record import Fault, bounded
-from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed, changed, check_cause
+from folkmoot.core.state.machine_faults import KnownFault, changed, check_cause
 from folkmoot.core.state.resources.resource import Resource
 
 
 class FaultLog:
     """Makes a replay fail where the first run failed, and detects failures that are new."""
 
-    __slots__ = ("_earlier", "_settled", "failed", "known")
+    __slots__ = ("_earlier", "_settled", "known")
 
     def __init__(self) -> None:
         self.known: dict[tuple[int, int], Fault] = {}
         """Faults that are still to be reproduced, sorted by their key: (log index, resource ID)."""
-        self.failed: list[ResourceFailed] = []
-        """The resources that broke in this batch."""
         self._settled = 0
         self._earlier: Container[tuple[int, int]] = ()
 

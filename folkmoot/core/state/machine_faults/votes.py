@@ -40,9 +40,9 @@ they are applied, and a server that followed a wrong verdict stops, as B does.
 
 Whether a call times out depends on a member's speed, so a member may acknowledge a write and then
 be outvoted. A member that only follows a verdict of a timeout does not report it. A missing report
-thus tells a rescue that writes up to the verdict may have been acknowledged (`offline/rescue.py`).
-So does a timeout of an entry that was in the member's log at startup, because a power cut can erase
-the record that the call had succeeded.
+thus tells a rescue that writes up to the verdict may have been acknowledged
+(`server/offline/rescue.py`). So does a timeout of an entry that was in the member's log at startup,
+because a power cut can erase the record that the call had succeeded.
 
 A machine can also fail to serialize during compaction, which each server runs at a different index.
 The server then names the resource in a FINDINGS entry, and all members try to serialize the machine
@@ -73,12 +73,12 @@ from folkmoot.core.protocol.batch import (
     Group,
     Kind,
 )
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.fault_record import MARKED, Fault
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.machine_faults import Outvoted
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack, unpack
 
 KEYS_MAX = 1024
 """The most (log index, resource ID) pairs for which a running server remembers fault reports.

@@ -14,4 +14,6 @@ Reading order:
 - `directory.py`: the directory's commands and queries. `deadlock_search.py` serves `blocked`.
 - `resource_types.py` and `level_rules.py`: the known types, and the levels that commands need.
 - `codecs.py`, `owned_items.py` and `queue_census.py`: bookkeeping for individual resources.
+
+May import `core.state` and the layers below it.
 """

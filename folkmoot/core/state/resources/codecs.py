@@ -60,7 +60,7 @@ class CodecRecords:
         self._changes.touch_record(resource)
         before, resource.codec = resource.codec, record
         if resource.sessions and followed(before) != followed(record):
-            # Older clients ignore the directory's events, but not unknown events of a resource.
+            # The event is the directory's, so that it reaches none of the resource's listeners.
             sessions = sorted(resource.sessions)
             context.publish_for(self._directory, sessions, CODEC_KEY, [resource.id, record])
 

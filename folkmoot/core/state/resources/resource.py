@@ -12,6 +12,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.contract.signature import Operation
 from folkmoot.core.state.machine import (
@@ -21,6 +22,7 @@ from folkmoot.core.state.machine import (
     Retention,
     declares,
     hooks_of,
+    is_built_in,
 )
 from folkmoot.core.state.machine_faults import (
     BrokenMachine,
@@ -31,7 +33,6 @@ from folkmoot.core.state.machine_faults import (
 )
 from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
 from folkmoot.core.state.resources.session_limits import SessionLimits
-from folkmoot.transport.codec import pack
 
 UNTRACKED = 1 << 63
 """The `Resource.touched` of a machine whose whole state is rebuilt from retained log entries.
@@ -84,6 +85,10 @@ class Resource:
     is_contested: bool = attrs.field(default=False, repr=False)
     """Whether a session's limits differ from `config`, so that commands need the slow path."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
+    fault: Fault | None = attrs.field(init=False, repr=False)
+    """The fault that broke the resource, or None if it is intact."""
+    is_built_in: bool = attrs.field(init=False, repr=False)
+    """Whether the machine is one of Folkmoot's own, and not broken."""
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
     owned: OwnedItems | None = attrs.field(init=False, repr=False)
@@ -102,14 +107,9 @@ class Resource:
     """
 
     @property
-    def fault(self) -> Fault | None:
-        """The fault that broke the resource, or None if it is intact."""
-        return self.machine.fault if isinstance(self.machine, BrokenMachine) else None
-
-    @property
     def hooks(self) -> Machine:
         """The machine, for calls of its optional hooks."""
-        return hooks_of(self.machine)
+        return self.machine if self.is_built_in else hooks_of(self.machine)
 
     @property
     def charged_to(self) -> tuple[str, ...]:
@@ -157,19 +157,23 @@ class Resource:
         else:
             self.tallies.append((tally, term))
 
-    def mark_broken(self, fault: Fault) -> None:
+    def mark_broken(self, fault: Fault, last_token: int) -> None:
         """Replace the machine with a `BrokenMachine`."""
-        self.machine = BrokenMachine(fault)
+        self.machine = BrokenMachine(fault, last_token)
         self.__attrs_post_init__()
 
     def __attrs_post_init__(self) -> None:
-        self.is_placeholder = self.is_placeholder and self.fault is None
-        self.commands = self.machine.commands
-        self.by_entries = self.machine.retention is Retention.ENTRIES
+        machine = self.machine
+        self.fault = None
+        if isinstance(machine, BrokenMachine):
+            self.fault, self.is_placeholder = machine.fault, False
+        self.commands = machine.commands
+        self.is_built_in = is_built_in(type(machine))
+        self.by_entries = machine.retention is Retention.ENTRIES
         self.owned = NOTHING
         if self.by_entries:
-            self.owned = None if declares(type(self.machine), "is_proven") else OwnedItems()
-        self.touched = 0 if self.machine.has_record else UNTRACKED
+            self.owned = None if declares(type(machine), "is_proven") else OwnedItems()
+        self.touched = 0 if machine.has_record else UNTRACKED
 
     def call(self, context: Context, name: str, args: list[object]) -> object:
         """Apply a logged command. Raises ResourceBroken, or the machine's own exception.

@@ -22,9 +22,9 @@ from hashlib import blake2b, shake_128
 from typing import Any, Protocol
 
 from folkmoot.core.errors import CommandError
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.state.applying.answers import carry
 from folkmoot.core.state.resources.resource import Resource
-from folkmoot.transport.codec import unpack
 
 RESOURCES_MAX = 16_384
 """The most resources that get a checksum in one round. Those that are used first get one."""

@@ -14,7 +14,7 @@ from itertools import islice
 
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
-from folkmoot.core.state.apply_results import Applied, Ended
+from folkmoot.core.state.apply_results import Applied, Ended, LeaseEnded
 from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.leases.table import Lease
@@ -50,7 +50,7 @@ class SessionEnd:
             why = OFFERED if session.heir is not None else EXITED if session.witness else reason
         kind = "lease" if session.is_lease else "session"
         details = {kind: session.id, "client": session.client_name, "why": why}
-        applied.audited.append(Audited(f"{kind} ended", session.identity, details, context.index))
+        applied.add(Audited(f"{kind} ended", session.identity, details, context.index))
         context.journal.session_ended(EndedSession.of(session, context.time, why, context.index))
         self._changes.touch_session(session)
         if isinstance(session, Lease):
@@ -67,8 +67,8 @@ class SessionEnd:
             context.provisional.remove_asker(session)
         if not early or not left.opened:
             self.notify_resources(left, context.cleanup_work_max())
-        ended = applied.leases_ended if session.is_lease else applied.ended
-        ended.append(Ended(session.id, reason, context.index))
+        notice = LeaseEnded if session.is_lease else Ended
+        applied.add(notice(session.id, reason, context.index))
 
     def notify_resources(self, session: Session, work_max: int) -> None:
         """Notify an ended session's resources, until the batch's work reaches `work_max`."""

@@ -14,7 +14,7 @@ could therefore fill the table and lock out all others. Two rules prevent that:
   origin with many sessions can then only replace its own unused sessions.
 
 A used session is never evicted, because it may hold a lock. So that an administrator can still end
-one, `RESERVED` extra sessions are available to tools that request them (feature level 3).
+one, `RESERVED` extra sessions are available to tools that request them.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness.
 
 Only log entries change the table (Raft dissertation, §6.3). The client's side of a session is in
-core/session/session.py, and connections are in core/replica/serving/clients.py.
+client/session/session.py, and connections are in core/replica/serving/clients.py.
 
 A client numbers its commands from 1, and `Session.sequence` is the last number applied. Only the
 next number is applied, and a duplicate receives the cached result. Results stay cached until the
@@ -29,6 +29,7 @@ from collections.abc import Iterator
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.access.usage import WatchTallies
@@ -38,7 +39,6 @@ from folkmoot.core.state.leases.table import Lease, LeaseTable
 from folkmoot.core.state.sessions.deadlock import BlockedTasks
 from folkmoot.core.state.sessions.session_limit import Places
 from folkmoot.core.state.sessions.session_state import Session
-from folkmoot.transport.codec import pack, unpack
 
 __all__ = [
     "Ended",
@@ -96,6 +96,11 @@ class SessionTable:
         """
         self.blocked = BlockedTasks()
         """The blocked tasks of all live sessions, for deadlock detection."""
+        self.deletions: dict[bytes, int] = {}
+        """The log index of each recent deletion of a resource, by a hash of its name, oldest first.
+
+        See core/protocol/deletions.py.
+        """
         self.discarded: list[list[int]] = []
         """The range of log indexes, as [after, upto], that each restore from a backup skipped.
 

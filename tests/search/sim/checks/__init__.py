@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 import attrs
 
+from folkmoot.client.session.events import Event
+from folkmoot.client.session.resources import Target
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.protocol.client_frames import decode_operations
 from folkmoot.core.raft import Message, Ready, Write
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.resources import Target
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from tests.search.sim.every_primitive import PREFIX

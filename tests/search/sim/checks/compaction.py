@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.core.protocol.batch import Batch
-from folkmoot.core.storage.backups import live_copy
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.log import segment
-from folkmoot.core.storage.snapshots import incoming_snapshot
-from folkmoot.core.storage.snapshots import snapshot_file as snapshot_file
+from folkmoot.server.storage.backups import live_copy
+from folkmoot.server.storage.keyring import Keyring
+from folkmoot.server.storage.log import segment
+from folkmoot.server.storage.snapshots import incoming_snapshot
+from folkmoot.server.storage.snapshots import snapshot_file as snapshot_file
 from tests.search.sim.checks import Checker
+from tests.support.storage.faulty_files import FaultyFiles
 
 if TYPE_CHECKING:
     from tests.search.sim.member import Member
@@ -108,7 +108,7 @@ class PastIsWhole(Checker):
             counts["restore points opened"] = counts.get("restore points opened", 0) + 1
             # Give the copy its own keyring. Sharing the member's would consume the run's random
             # salts, so this check would change the run.
-            copy = MemoryFiles(files.contents(), Keyring(files.keyring.keys))
+            copy = FaultyFiles(files.contents(), Keyring(files.keyring.keys))
             past = live_copy.open_from(copy, member.config.storage, point)
             if (past.compaction.index, past.last_index) != (point, store.last_index):
                 self.fail(f"server {member.name} replays from {point} to {past.last_index}")

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.client.session.events import Event
 from folkmoot.core.protocol.client_frames import DIRECTORY
-from folkmoot.core.session.events import Event
-from folkmoot.transport.codec import unpack
+from folkmoot.core.protocol.codec import unpack
 from tests.search.sim.checks import Checker, Step
 
 if TYPE_CHECKING:

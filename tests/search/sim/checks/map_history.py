@@ -6,12 +6,12 @@ from typing import Any, NamedTuple
 
 import attrs
 
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives.maps.map_history import BYTES_DEFAULT
 from folkmoot.primitives.maps.map_listing import EVENTS
 from folkmoot.primitives.watching.subscription_table import MISSED
-from folkmoot.transport.codec import unpack
 from tests.search.sim.checks import Checker, Step
 from tests.search.sim.map_history import NAME
 

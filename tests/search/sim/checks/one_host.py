@@ -8,7 +8,8 @@ from __future__ import annotations
 import attrs
 
 from folkmoot.core.protocol.batch import Kind
-from folkmoot.transport.codec import pack
+from folkmoot.core.protocol.codec import pack
+from folkmoot.server.storage import log_store
 from tests.search.sim.checks import Checker
 from tests.search.sim.checks.compaction import PastIsWhole
 from tests.search.sim.checks.ownership import BelieversExclude
@@ -19,6 +20,8 @@ from tests.search.sim.checks.sessions import NeverMalformed
 class TailDiesWithItsClients(Checker):
     rule = "an unsynced batch changes nothing that outlives the clients with a receipt"
     before: dict | None = None
+    settings: dict = attrs.field(factory=dict)
+    tokens: dict = attrs.field(factory=dict)
     began_ms: int = 0
     has_loss: bool = False
 
@@ -36,6 +39,9 @@ class TailDiesWithItsClients(Checker):
     def written(self, member, write):
         if not member.disk.is_busy:
             self.before = self._lasting(member.multiplexer)
+            resources = member.multiplexer.directory.resources.values()
+            self.settings = {one.id: _settings(one) for one in resources}
+            self.tokens = {one.id: one.machine.stays_until for one in resources}
             if member.disk.store.durable_index == member.multiplexer.index:
                 self.began_ms = write.batches[0].log_time
 
@@ -50,6 +56,15 @@ class TailDiesWithItsClients(Checker):
             return
         if changed := before.items() ^ self._lasting(state).items():
             self.fail(f"entry {state.index} has changed {min(changed)[0]}")
+        for one in state.directory.resources.values():
+            if one.id in self.settings and self.settings[one.id] != _settings(one):
+                self.fail(f"entry {state.index} has changed the settings of {one.name}")
+            token, skipped_to = (
+                one.machine.stays_until,
+                store.durable_index + log_store.SKIPPED_INDEXES,
+            )
+            if token != self.tokens.get(one.id) and token > skipped_to:
+                self.fail(f"token {token} of {one.name} would be issued again after a power cut")
         if self.has_loss:
             self.fail(f"entry {state.index} has cost a session or its events")
         if self.world.level < 6:
@@ -63,9 +78,15 @@ class TailDiesWithItsClients(Checker):
         found = {f"session {one.id}": one.sequence for one in old}
         for one in state.directory.resources.values():
             is_ahead = one.machine.stays_until > state.index + 1024
-            if one.type_name != "lock" or one.config or one.sessions & owners or is_ahead:
+            is_lock = one.type_name == "semaphore" or (one.type_name == "lock" and not one.config)
+            if not is_lock or one.sessions & owners or is_ahead:
                 found[one.name] = pack(one.machine.snapshot())
         return found
+
+
+def _settings(resource):
+    permits = resource.machine.folkmoot_config() if resource.type_name == "semaphore" else None
+    return dict(resource.config), permits
 
 
 @attrs.define(eq=False, slots=False)

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.client.session.resources import Target
 from folkmoot.core.errors import LimitExceeded
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.protocol.lease_scope import acts_for_lease
-from folkmoot.core.session.resources import Target
 from folkmoot.core.state.journal import REVOKED, UNREAD
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.watching.subscription_table import Subscriptions
-from folkmoot.transport.codec import unpack
 from tests.search.sim.checks import Checker, Done, Step
 
 if TYPE_CHECKING:

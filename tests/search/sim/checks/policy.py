@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from folkmoot.client.session.events import Event
 from folkmoot.core.errors import FolkmootError, LimitExceeded, PermissionDenied
-from folkmoot.core.session.events import Event
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.search.sim.checks import Checker, Done, Step

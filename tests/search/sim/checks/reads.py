@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.client.session.events import Event
 from folkmoot.core.raft import Role
-from folkmoot.core.session.events import Event
 from folkmoot.core.types import Consistency
 from tests.search.sim.checks import Checker, Done, Step
 from tests.search.sim.tenants import MAPS

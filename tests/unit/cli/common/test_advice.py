@@ -3,7 +3,7 @@
 import pytest
 
 from folkmoot.cli.common.exits import Absent, ExitCode, failure_of
-from folkmoot.core.errors import ConnectionLost
+from folkmoot.core.errors import ConnectionLost, RemoteProtocolError
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 
@@ -29,13 +29,16 @@ def test_cron_help_states_the_default_zone():
 
 
 def test_peer_port_is_not_reported_as_a_stopped_cluster():
-    error = ConnectionLost("a:7410: this is the peer port; clients connect to a:7400")
+    error = RemoteProtocolError("a:7410: this is the peer port; clients connect to a:7400")
     assert failure_of(error).hint == "use the server's client address in --url or FOLKMOOT_URL"
 
 
-def test_an_expired_server_certificate_is_not_blamed_on_the_ca():
-    error = ConnectionLost("no server answers: a:7400: TLS: certificate has expired")
-    assert failure_of(error).hint.startswith("renew the server's certificate")
+def test_an_address_that_resembles_a_cause_gets_no_advice_for_it():
+    assert "folkmoot up" in failure_of(ConnectionLost("sessions_max:1: Connection refused")).hint
+
+
+def test_a_shared_directory_gets_no_advice_to_start_a_cluster():
+    assert "server.log" in failure_of(ConnectionLost("no answer"), is_shared=True).hint
 
 
 def test_key_that_resembles_a_connection_error_gets_no_advice():

@@ -10,8 +10,8 @@ from rich.console import Console
 
 from folkmoot.cli.common.progress_bar import Bars
 from folkmoot.cli.operate.status import COLUMNS, render, rows
-from folkmoot.core.server.progress_report import Progress
-from folkmoot.views.members import ClusterView, merge, share_of, snapshot_of, words
+from folkmoot.server.progress_report import Progress
+from folkmoot.server.reports.members import ClusterView, merge, share_of, snapshot_of, words
 from tests.support.cli.fakes import MEMBERS, Terminal, answer
 
 OWN = {

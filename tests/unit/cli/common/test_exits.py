@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from folkmoot.cli.common.exits import ExitCode, NoSession, failure_of
+from folkmoot.cli.common.exits import ExitCode, failure_of
 from folkmoot.core import errors
 from tests import ROOT
 
@@ -51,7 +51,7 @@ def test_exit_codes_are_an_interface(kind: type[errors.FolkmootError], code: Exi
 
 
 def test_servers_of_another_release_are_not_said_to_be_missing() -> None:
-    error = errors.ConnectionLost("a:1: the client speaks protocol version 2, this server 1")
+    error = errors.RemoteProtocolError("a:1: the client speaks protocol version 2, this server 1")
     failure = failure_of(error)
     assert failure is not None
     assert "another release" in failure.hint
@@ -108,13 +108,6 @@ def test_a_machine_that_is_missing_is_the_command_lines_fault_so_that_systemd_st
     unit = (ROOT / "deploy" / "systemd" / "folkmoot.service").read_text()
     (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)$", unit, re.M)
     assert str(int(failure.exit_code)) in listed.split()
-
-
-def test_the_hint_at_the_session_limit_says_how_to_end_one() -> None:
-    failure = failure_of(NoSession("there are 4 sessions, as many as sessions_max allows"))
-    assert failure is not None
-    assert "status --sessions" in failure.hint
-    assert "session end" in failure.hint
 
 
 def test_a_bug_is_not_dressed_up() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot.core.errors import UsageError
-from folkmoot.offline.machines import load_machine
+from folkmoot.server.offline.machines import load_machine
 
 LIMITER = """
 import folkmoot

@@ -7,11 +7,11 @@ import pytest
 
 from folkmoot.cli.common.values import Type, TypedValues
 from folkmoot.core.errors import UsageError
-from folkmoot.transport.codec import pack
+from folkmoot.core.protocol.codec import pack
 
 
 def like(*samples: Any) -> TypedValues:
-    return TypedValues.like("map 'm'", [pack(value) for value in samples])
+    return TypedValues.like("map 'm'", [pack(value) for value in samples], "msgpack")
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,10 @@ def test_a_key_that_is_new_or_unreadable_is_as_the_others() -> None:
 def test_a_text_that_may_be_meant_otherwise_is_told(samples: Any, typed: str, meant: str) -> None:
     """An object was stored as a text in a new map, and each worker that read the map failed."""
     documents = [json.dumps(value).encode() for value in samples]
-    values, data = TypedValues.like("map 'm'", documents), typed.encode()
+    values, data = (
+        TypedValues.like("map 'm'", documents, "json" if samples else "msgpack"),
+        typed.encode(),
+    )
     told = values.doubt(data, values.parse(data, None))
     assert told == (f"stored as a string: with --type json it is {meant}" if meant else "")
     of_a_text = values.instead_of("k", b'"x"' if samples else pack("x"))
@@ -135,7 +138,7 @@ def test_a_text_that_may_be_meant_otherwise_is_told(samples: Any, typed: str, me
 
 def test_a_flag_that_is_switched_off_is_told_to_be_a_text() -> None:
     """It was told when it was switched on, and not when that did no harm any more."""
-    values = TypedValues.like("map 'm'", [b'"true"']).instead_of("k", b'"true"')
+    values = TypedValues.like("map 'm'", [b'"true"'], "json").instead_of("k", b'"true"')
     assert "true or false" in values.doubt(b"false", values.parse(b"false", None))
 
 
@@ -192,7 +195,7 @@ def test_the_codec_is_found_out_and_one_odd_value_does_not_matter() -> None:
         ([b'"x"', b"3"], "json"),  # of which msgpack reads one: 51
         ([b"hello", b"world"], "bytes"),
     ):
-        assert TypedValues.like("", samples).codec == codec
+        assert TypedValues.of("", None, samples).codec == codec
 
 
 def test_an_undecodable_value_is_shown_as_bytes() -> None:
@@ -205,10 +208,10 @@ def test_an_undecodable_value_is_shown_as_bytes() -> None:
 
 
 def test_a_map_of_json_or_of_bytes_gets_what_its_codec_takes() -> None:
-    documents = TypedValues.like("", [b'{"n": 1}'])
+    documents = TypedValues.like("", [b'{"n": 1}'], "json")
     assert documents.parse(b'{"n": {"base64": "AA=="}}', None) == {"n": {"base64": "AA=="}}
     assert documents.parse(b'{"base64": "AA=="}', "json") == {"base64": "AA=="}
-    raw = TypedValues.like("", [b"hello", b"world"])
+    raw = TypedValues.like("", [b"hello", b"world"], "bytes")
     assert [raw.parse(b"5", type_) for type_ in (None, "text", "bytes")] == [b"5", b"5", b"5"]
 
 
@@ -226,20 +229,20 @@ def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, clo
 @pytest.mark.parametrize("depth", [101, pytest.param(100_000, marks=pytest.mark.slow)])
 def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> None:
     data = b"[" * depth + b"]" * depth
-    assert TypedValues.like("", [data]).codec == "json"
+    assert TypedValues.like("", [data], "json").known == ([],)
     with pytest.raises(UsageError, match="100 levels"):
-        TypedValues.like("", [b"[1]", b'"text"']).parse(data, None)
-    assert TypedValues.like("", [data, b"5"]).read(b"5") == 5
+        TypedValues.like("", [b"[1]", b'"text"'], "json").parse(data, None)
+    assert TypedValues.like("", [data, b"5"], "json").read(b"5") == 5
     with pytest.raises(UsageError, match="holds a list under 'k'"):
-        TypedValues.like("", [b'"text"']).instead_of("k", data).parse(b"hello", None)
+        TypedValues.like("", [b'"text"'], "json").instead_of("k", data).parse(b"hello", None)
     with pytest.raises(UsageError, match="holds lists"):
-        TypedValues.like("", [data]).parse(b"hello", None)
+        TypedValues.like("", [data], "json").parse(b"hello", None)
     with pytest.raises(UsageError, match="holds objects"):
-        TypedValues.like("", [b'{"a":' * depth + b"1" + b"}" * depth]).parse(b"hello", None)
+        TypedValues.like("", [b'{"a":' * depth + b"1" + b"}" * depth], "json").parse(b"hello", None)
 
 
 def test_text_with_too_many_brackets_to_parse_needs_its_type():
-    data, mixed = b"[" * 100_000 + b"x", TypedValues.like("", [b"[1]", b'"text"'])
+    data, mixed = b"[" * 100_000 + b"x", TypedValues.like("", [b"[1]", b'"text"'], "json")
     with pytest.raises(UsageError, match="--type text"):
         mixed.parse(data, None)
     assert mixed.parse(data, "text") == data.decode()

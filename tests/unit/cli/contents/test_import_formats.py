@@ -11,10 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli.contents import import_formats, import_source, import_yaml, transfer
-from folkmoot.cli.contents.import_env import env_members
-from folkmoot.cli.contents.import_limit import ValueLimit
-from folkmoot.cli.contents.import_source import LineError
+from folkmoot.cli.contents.transfer import commands
+from folkmoot.cli.contents.transfer.readers import formats
+from folkmoot.cli.contents.transfer.readers import source as import_source
+from folkmoot.cli.contents.transfer.readers import yaml as import_yaml
+from folkmoot.cli.contents.transfer.readers.env import env_members
+from folkmoot.cli.contents.transfer.readers.limit import ValueLimit
+from folkmoot.cli.contents.transfer.readers.source import LineError
 
 
 def b64(data):
@@ -127,12 +130,12 @@ def test_values(load, application, name, text, options, expected):
         ("a.properties", "server.port=80", "", "'a.properties' does not show a format"),
         ("a.ini", "[a]\nversion = 1.10", "", "convert the file"),
         ("a.env", '{"a": 1}', "", "expected KEY=VALUE"),
-        ("-", lzma.compress(b"{}"), "", "xz"),
+        ("-", lzma.compress(b"{}"), "", "only gzip"),
         ("-", gzip.compress(b'{"a": 1}')[:-3], "", "truncated"),
         ("-", "A=é".encode("latin-1"), "--format env", "UTF-8"),
-        ("-", '{"a": 1,\n}', "", "line 1: invalid JSON: remove the comma"),
-        ("-", '{"a": [1,]}', "", "remove the comma"),
-        ("-", '{"a": 1 // note\n}', "", "remove the comment"),
+        ("-", '{"a": 1,\n}', "", "line 2: invalid JSON: expected a key"),
+        ("-", '{"a": [1,]}', "", "line 1: invalid JSON"),
+        ("-", '{"a": 1 // note\n}', "", "expected ',' or '}', found '/'"),
         ("-", f'{{"a": {10**30}}}', "", "write it as a string"),
         ("a.env", "A=x\n\n\nA=y", "", "line 4: key 'A': this repeats the entry on line 1"),
         ("a.env", "A=x\nB", "", "line 2: expected KEY=VALUE"),
@@ -143,7 +146,7 @@ def test_values(load, application, name, text, options, expected):
         ("a.toml", 'a."=".' * 501 + "a = 1", "", "more than 1000 parts"),
         ("a.toml", "a =\xa01", "", "no-break space"),
         ("a.toml", "```toml\na = 1\n```", "", "Markdown fence"),
-        ("a.json", '```json\n{"a": 1}\n```', "", "Markdown fence"),
+        ("a.json", '```json\n{"a": 1}\n```', "", "expected '{', found '`'"),
         ("a.yaml", "a", "", "not a mapping"),
         ("a.yaml", "a:\n  b: 1\n  b: 2", "", "line 3: the key 'b' is also on line 2"),
         ("a.yaml", "a: 1\n---\nb: 1", "", "second YAML document"),
@@ -250,7 +253,7 @@ def test_the_size_limit_applies_to_each_value(load, application, format_, kind):
 def test_yaml_is_parsed_one_key_at_a_time_with_progress():
     data, reports = b"a:\n" + b"- 1\n" * 50 + b"b: 1\nc: [", []
     source = import_source.Source(io.BytesIO(data), reports.append)
-    assert next(import_formats.read_members(source, "a.yaml", None, print)) == (1, "a", [1] * 50)
+    assert next(formats.read_members(source, "a.yaml", None, print)) == (1, "a", [1] * 50)
     assert len(set(reports)) >= 50
 
 
@@ -262,7 +265,7 @@ def test_importing_an_etcd_dump_warns_of_lost_leases_and_binary_values(load, she
 
 
 def test_every_reader_is_offered():
-    assert tuple(import_formats._READERS) == transfer.FORMATS
+    assert tuple(formats._READERS) == commands.FORMATS
 
 
 def test_lists_for_a_multimap_need_the_format(load, application):

@@ -6,7 +6,7 @@ import anyio
 
 import folkmoot
 from folkmoot.cli.contents.locks import Task, draw, gather_locks, gather_tasks
-from folkmoot.views.holders import Lock, Party
+from folkmoot.server.reports.holders import Lock, Party
 
 
 def party(number: int, seconds: float = 2) -> Party:

@@ -92,7 +92,7 @@ def test_doctor_reports_failing_jobs(shell, application, monkeypatch):
             job.fail(delay=3600, reason="OperationalError")
     [found] = [one for one in json.loads(shell("doctor --json")) if one["topic"] == "failing jobs"]
     assert (found["state"], "OperationalError" in found["text"]) == ("WARNING", True)
-    monkeypatch.setattr("folkmoot.views.queues.FAILURES_WINDOW_S", -60)
+    monkeypatch.setattr("folkmoot.server.reports.queues.FAILURES_WINDOW_S", -60)
     assert "failing jobs" not in shell("doctor")
 
 

@@ -5,8 +5,8 @@ import json
 import pytest
 from anyio import to_thread
 
-from folkmoot.cli.contents import import_replace
-from folkmoot.cli.contents.import_replace import Replacement
+from folkmoot.cli.contents.transfer import replace as import_replace
+from folkmoot.cli.contents.transfer.replace import Replacement
 
 
 def replace(shell, values, options=""):

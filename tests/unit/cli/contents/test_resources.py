@@ -6,7 +6,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.contents.resources import describe, flat, for_people, look_up
-from folkmoot.core.client.resource import ResourceHandle, name_of
+from folkmoot.client.resource import ResourceHandle, name_of
 
 
 def inspected(kind: str, description: Any) -> dict[str, Any]:

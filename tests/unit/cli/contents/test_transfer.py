@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.contents import import_source, map_adapters
+from folkmoot.cli.contents import map_adapters
 from folkmoot.cli.contents.adapters import ADAPTERS
+from folkmoot.cli.contents.transfer.readers import source as import_source
 from folkmoot.core.errors import Unavailable
 
 ODD = [b"\xff", {b"k": 1}, 2**64 - 1, math.nan, -0.0, {"$raw": "x"}, "\u2028\x1b", {"b": 1, "a": 2}]

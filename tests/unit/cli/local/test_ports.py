@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from folkmoot.cli.local.processes import free_ports, local_cluster, newcomer
-from folkmoot.transport.address import parse_address
+from folkmoot.core.protocol.address import parse_address
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reserves ports")
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from folkmoot.cli.operate.check import with_limits
-from folkmoot.views.members import ClusterView, MemberView
-from folkmoot.views.problems import MEASURES, State, problems_of
+from folkmoot.server.reports.members import ClusterView, MemberView
+from folkmoot.server.reports.problems import MEASURES, State, problems_of
 
 TIGHT = {"free_bytes": 1500e6, "reserve_bytes": 1000e6}
 

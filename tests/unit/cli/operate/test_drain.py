@@ -7,8 +7,8 @@ from folkmoot.cli.common import members
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import drain
 from folkmoot.core.errors import Unavailable
+from folkmoot.server.reports.members import merge
 from folkmoot.testing import simulate
-from folkmoot.views.members import merge
 from tests.support.core.members import STEP_S
 from tests.support.replica.membership import cluster, fill, followers, hang, view
 

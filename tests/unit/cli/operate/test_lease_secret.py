@@ -14,12 +14,12 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from folkmoot import AdminConfig, Node, NodeConfig
-from folkmoot.admin import metrics
-from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.cli import app
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.server.admin import metrics
+from folkmoot.server.admin.questions import Caller, Conversation
 from tests.support.console import ask
 
 ONLINE = """

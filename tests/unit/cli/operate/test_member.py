@@ -20,7 +20,7 @@ from folkmoot.core.errors import (
     OtherCluster,
     OutcomeUnknown,
 )
-from folkmoot.views.members import ClusterView, merge
+from folkmoot.server.reports.members import ClusterView, merge
 from tests.support.cli.runner import cli
 
 

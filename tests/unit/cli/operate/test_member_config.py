@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate.server import member_config
-from folkmoot.system.free_memory import FreeMemory
+from folkmoot.runtime.system.free_memory import FreeMemory
 from tests.support.cli.runner import cli
 
 MIB = 1 << 20
@@ -25,7 +25,7 @@ def test_a_server_program_keeps_a_reserve_unless_it_is_told_otherwise(
     free_bytes = None if free_mib is None else free_mib * MIB
     monkeypatch.setattr(FreeMemory, "__call__", lambda self: free_bytes)
     members = ("1=127.0.0.1:7410,127.0.0.1:7400",)
-    config = member_config(Options(), 1, None, "data", members, given, None)
+    config = member_config(Options(), 1, None, "data", members, given, None).node
     assert config.storage.memory_reserve_bytes == expected_mib * MIB
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConfigError
-from folkmoot.node import Node, check_plain_text
+from folkmoot.server.node import Node, check_plain_text
 
 LOCAL = NodeConfig(client_address="127.0.0.2:1", peer_address="localhost:2")
 

@@ -12,8 +12,8 @@ import pytest
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.storage.keyring import _alone_with
 from folkmoot.core.errors import ConfigError, StorageError
-from folkmoot.core.storage.keyring import Keyring
-from folkmoot.offline.backup import SaveTarget
+from folkmoot.server.offline.backup import SaveTarget
+from folkmoot.server.storage.keyring import Keyring
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 from tests.support.processes import run_python

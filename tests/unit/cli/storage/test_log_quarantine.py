@@ -14,9 +14,9 @@ from folkmoot.cli.storage.log_quarantine import command_line
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault, Outvoted
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.core.storage.metadata.known_faults import NAME, write_known_faults
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.server.storage.disk.files import DirectoryFiles
+from folkmoot.server.storage.metadata.known_faults import NAME, write_known_faults
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.cli.failing_shelf import LackingShelf
 from tests.support.cli.runner import cli

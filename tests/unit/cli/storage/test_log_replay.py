@@ -12,7 +12,7 @@ import pytest
 
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core.protocol.client_frames import DIRECTORY
-from folkmoot.transport.codec import pack
+from folkmoot.core.protocol.codec import pack
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.cli.runner import cli
 from tests.support.core.members import Members

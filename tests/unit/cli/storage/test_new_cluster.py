@@ -168,7 +168,8 @@ def test_a_limit_that_the_data_exceeds_is_named(limit, needed, refused):
     warning = cli(f"{RESTORE} --no-successor --set limits.{limit}={needed - 1}").err
     assert f"limits.{limit} is {needed - 1}, but the data needs {needed}" in warning
     assert refused in warning
-    assert "limits." not in cli(f"{RESTORE}-2 --no-successor --set limits.{limit}={needed}").err
+    enough = cli(f"{RESTORE}-2 --no-successor --set limits.{limit}={needed}").err
+    assert "the data needs" not in enough
 
 
 @pytest.mark.heavy

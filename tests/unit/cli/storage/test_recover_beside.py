@@ -11,9 +11,9 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.offline import recover
 from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.server.offline import recover
+from folkmoot.server.storage.disk.files import DirectoryFiles
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli
 

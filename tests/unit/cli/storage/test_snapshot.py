@@ -13,14 +13,14 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.core.errors import StorageFull
+from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.raft import Write
-from folkmoot.core.storage.backups.backup_file import BackupWriter
-from folkmoot.core.storage.disk.files import DirectoryFiles
-from folkmoot.core.storage.log_store import LogStore
-from folkmoot.offline.backup import _on_its_disk
+from folkmoot.server.offline.backup import NoRoomToSave, SaveTarget, _on_its_disk
+from folkmoot.server.storage.backups.backup_file import BackupWriter
+from folkmoot.server.storage.disk.files import DirectoryFiles
+from folkmoot.server.storage.log_store import LogStore
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.cli.runner import cli
 from tests.support.core.members import STORAGE, Members
@@ -360,7 +360,7 @@ def test_a_restore_that_fails_leaves_nothing_and_what_a_crash_left_is_cleared(
         raise StorageFull("no space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr("folkmoot.offline.restore.write_directory", full)
+        patch.setattr("folkmoot.server.offline.restore.write_directory", full)
         assert restore(saved, directory, *MACHINES) == ExitCode.STORAGE
     assert f"{directory} cannot be created" in capsys.readouterr().err
     assert sorted(one.name for one in saved.parent.iterdir()) == ["backup", "node-1"]
@@ -486,3 +486,18 @@ def test_the_working_copy_is_made_where_that_is_asked_for(directory: Path) -> No
     os.utime(elsewhere, (0, 0))
     assert save(directory.parent / "backup", directory, "--work-in", str(elsewhere)) == 0
     assert (elsewhere.stat().st_mtime > 0, list(elsewhere.iterdir())) == (True, [])
+
+
+@pytest.mark.parametrize("is_copy_full", [True, False])
+def test_another_place_is_suggested_only_if_the_working_copy_lacks_space(is_copy_full, tmp_path):
+    file = SaveTarget(tmp_path / "backup", force=False, encrypt_for=None)
+    error = (StorageFull if is_copy_full else NoRoomToSave)("no space")
+    with pytest.raises(NoRoomToSave) as caught, file.scratch(tmp_path):
+        raise error
+    assert ("--work-in" in str(caught.value)) == is_copy_full
+
+
+def test_another_place_is_suggested_if_the_working_copy_cannot_be_created(directory: Path) -> None:
+    file = SaveTarget(directory.parent / "backup", force=False, encrypt_for=None)
+    with pytest.raises(StorageError, match="--work-in"), file.scratch(directory / "MANIFEST"):
+        pass

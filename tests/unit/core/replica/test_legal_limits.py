@@ -8,15 +8,15 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot.client.session.pipeline import Command, SentOperation
+from folkmoot.client.session.queries import Query
+from folkmoot.client.session.session import SessionClient
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.protocol.frame import Frame, FrameReader
+from folkmoot.core.protocol.link import UNSENT_HIGH_BYTES
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.core.session.pipeline import Command, SentOperation
-from folkmoot.core.session.queries import Query
-from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency
-from folkmoot.transport.frame import Frame, FrameReader
-from folkmoot.transport.link import UNSENT_HIGH_BYTES
 from tests.support.core.members import Members
 
 pytestmark = pytest.mark.slow

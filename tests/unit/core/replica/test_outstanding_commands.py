@@ -179,7 +179,7 @@ def test_sessions_that_wait_send_as_much_as_one_another_each_in_its_own_order() 
     counts = [one.routed for session_id, one in outstanding.sessions.items() if session_id != 99]
     assert max(counts) - min(counts) <= 1
     for session in outstanding.sessions.values():
-        ours = [id(group) for _, group in session.groups]
+        ours = [id(group) for group in session.groups]
         assert [id(group) for group in taken if id(group) in ours] == ours[: session.routed]
 
 

@@ -14,6 +14,7 @@ from folkmoot.core.budget.reserve import MEASURE_BYTES_MAX, ReserveChanged
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, decode_operations, encode_commands
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport, Supply
 from folkmoot.core.replica.cluster_space import MEASURE_S, REPORT_TTL_S
 from folkmoot.core.replica.member_frames import (
@@ -25,7 +26,6 @@ from folkmoot.core.replica.member_frames import (
 )
 from folkmoot.core.replica.storage_full import sift
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import FrameReader
 from tests.support.core.disks import leave_free
 from tests.support.core.members import STORAGE, Members
 from tests.support.replica.links import Client

@@ -17,6 +17,7 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     encode_commands,
 )
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.snapshot_files import ArchiveTable
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import backups
@@ -28,11 +29,10 @@ from folkmoot.core.snapshot.backups import (
     STALLED_S,
 )
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.storage.backups.backup_file import Backup, BackupWriter
 from tests.support.core.members import REGISTRY, STORAGE, Members, OneMember, finish
 from tests.support.replica.links import Link
+from tests.support.storage.faulty_files import FaultyFiles
 
 
 class Operator:
@@ -88,7 +88,7 @@ class Operator:
 
     def save(self, index: int) -> Backup:
         """Save a whole backup."""
-        files = MemoryFiles()
+        files = FaultyFiles()
         writer = BackupWriter(files, "partial", self.begin(index))
         for number, one in enumerate(writer.table.files):
             for offset in range(0, one.entry.end, 700):
@@ -186,7 +186,7 @@ def test_an_open_backup_stays_readable_during_compactions(world) -> None:
     member = world.leader
     operator = Operator(world, member)
     writer = BackupWriter(
-        MemoryFiles(), "partial", operator.begin(member.replica.multiplexer.index)
+        FaultyFiles(), "partial", operator.begin(member.replica.multiplexer.index)
     )
     before = set(member.files.list("prefix"))
     for at in range(300):

@@ -11,13 +11,13 @@ import pytest
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.identity import NO_CLUSTER
-from folkmoot.core.server.replay import Replay
 from folkmoot.core.snapshot.bootstrap import Bootstrap, check_peer_limits
-from folkmoot.core.storage.disk.memory import MemoryFiles
-from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
-from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
+from folkmoot.server.replay import Replay
+from folkmoot.server.storage.disk.scratch_copy import OverlayFiles
+from folkmoot.server.storage.log_store import LogStore
 from tests.support.core.members import REGISTRY, STORAGE, Members, finish
+from tests.support.storage.faulty_files import FaultyFiles
 from website.tables import settings_page
 
 SMALL = LimitsConfig(value_bytes_max=100)
@@ -52,7 +52,7 @@ def test_an_offline_replay_goes_by_the_clusters_limits() -> None:
     world = with_a_large_value()
     member = world.leader
     member.desk.store.close()
-    store = LogStore.open(OverlayFiles(member.files, MemoryFiles()), STORAGE, None)
+    store = LogStore.open(OverlayFiles(member.files, FaultyFiles()), STORAGE, None)
     replay = Replay(store, NodeConfig(storage=STORAGE, limits=SMALL), REGISTRY)
     finish(replay.restore())
     finish(replay.apply())

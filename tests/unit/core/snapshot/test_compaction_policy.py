@@ -35,6 +35,7 @@ class FakeRaft:
     """As much of consensus as compacting asks for."""
 
     def __init__(self) -> None:
+        self.levels: dict[str, int] = {}
         self.start_index = 0
         self.reachable: int | None = None
         self.compacted: list[int] = []

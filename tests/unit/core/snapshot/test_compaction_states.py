@@ -57,7 +57,8 @@ def test_every_phase_ends_without_new_entries(phase):
 def test_no_other_class_assigns_to_the_policy():
     found = [
         f"{path.name}:{node.lineno}"
-        for path in (ROOT / "folkmoot/core").rglob("*.py")
+        for package in ("core", "server")
+        for path in (ROOT / "folkmoot" / package).rglob("*.py")
         if "compacti" in (source := path.read_text(encoding="utf-8"))
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)

@@ -18,6 +18,8 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     encode_commands,
 )
+from folkmoot.core.protocol.codec import unpack
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import compaction_policy as compacting
@@ -38,9 +40,7 @@ from folkmoot.core.snapshot.trace import (
     SnapshotTaken,
     SnapshotTooLarge,
 )
-from folkmoot.core.storage.snapshots.stored_snapshot import file_names
-from folkmoot.transport.codec import unpack
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.storage.snapshots.stored_snapshot import file_names
 from tests.support.core.members import STORAGE, Members, OneMember, Wired
 from tests.support.core.transfers import (
     KEEPS_LITTLE,

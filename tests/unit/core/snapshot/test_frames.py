@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.codec import pack
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.snapshot.frames import (
     ASK,
     CHUNK,
@@ -22,8 +24,6 @@ from folkmoot.core.snapshot.frames import (
     encode_snapshot,
     is_snapshot,
 )
-from folkmoot.transport.codec import pack
-from folkmoot.transport.frame import FrameReader
 
 ID = b"i" * 16
 

@@ -19,8 +19,8 @@ from folkmoot.core.snapshot.trace import (
     SnapshotBegun,
     SnapshotTaken,
 )
-from folkmoot.core.storage.snapshots import incoming_snapshot
 from folkmoot.core.types import NodeId
+from folkmoot.server.storage.snapshots import incoming_snapshot
 from tests.support.core.members import STORAGE, Members, Wired
 from tests.support.core.transfers import (
     CHUNK_BYTES,

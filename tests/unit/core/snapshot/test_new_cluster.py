@@ -15,18 +15,18 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.config import Member as MemberConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
 from folkmoot.core.protocol.batch import Kind
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.replica.membership.lifecycle import WaitingForMembers
 from folkmoot.core.snapshot.new_cluster import BUMP, beginning
 from folkmoot.core.snapshot.trace import SnapshotTaken
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
-from folkmoot.core.storage.backups.restored_directory import FirstContent, write_directory
-from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
-from folkmoot.transport.frame import FrameReader
+from folkmoot.server.storage.backups.backup_file import Backup, BackupWriter
+from folkmoot.server.storage.backups.restored_directory import FirstContent, write_directory
+from folkmoot.server.storage.log_store import LogStore
 from tests.support.core.members import CLUSTER_ID, REGISTRY, STORAGE, Members, finish
+from tests.support.storage.faulty_files import FaultyFiles, PowerCut
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def backup_of(store: LogStore) -> Backup:
     """Save what a member has compacted."""
     archive = store.archive()
     assert archive is not None
-    files = MemoryFiles()
+    files = FaultyFiles()
     writer = BackupWriter(files, "partial", archive.encoded)
     for number, one in enumerate(archive.table.files):
         writer.append(number, archive.read(number, 0, one.entry.end))
@@ -261,7 +261,7 @@ def test_bug_k7_an_old_member_is_refused_by_the_new_cluster() -> None:
 def test_a_restored_directory_belongs_to_its_member() -> None:
     old = old_cluster()
     backup = compacted(old)
-    files = MemoryFiles()
+    files = FaultyFiles()
     content = content_for(backup, 2, old.configs)
     finish(write_directory(files, backup, content))
     other = attrs.evolve(content.identity, node_id=NodeId(1))
@@ -279,12 +279,12 @@ def test_a_power_cut_leaves_no_directory_or_a_whole_one() -> None:
     old = old_cluster()
     backup = compacted(old)
     content = content_for(backup, 1, old.configs)
-    counted = MemoryFiles()
+    counted = FaultyFiles()
     finish(write_directory(counted, backup, content))
     rng, seen = Random(3), set()
     for number in range(1, counted.operations + 2):
         for survive in (0.0, 0.6, 1.0):
-            files = MemoryFiles()
+            files = FaultyFiles()
             files.cut_power_at = number
             with contextlib.suppress(PowerCut):
                 finish(write_directory(files, backup, content))

@@ -5,7 +5,7 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.snapshot.compaction_policy import ROOM_S
-from folkmoot.core.storage.snapshots.compaction import Compaction
+from folkmoot.server.storage.snapshots.compaction import Compaction
 from tests.support.core.members import Members
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,7 @@ import pytest
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot.frames import Ask, Chunk, is_snapshot
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotTaken
-from folkmoot.core.storage.disk.memory import PowerCut
-from folkmoot.core.storage.snapshots import incoming_snapshot
+from folkmoot.server.storage.snapshots import incoming_snapshot
 from tests.support.core.members import STORAGE, Members, Wired
 from tests.support.core.transfers import (
     Recorder,
@@ -26,6 +25,7 @@ from tests.support.core.transfers import (
     world_of,
 )
 from tests.support.sampling import scaled
+from tests.support.storage.faulty_files import PowerCut
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import CommandError, ConditionFailed
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.state.machine import Context, QueryContext, Registry, command, query
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.machine_faults.votes import encode_findings
-from folkmoot.transport.codec import unpack
 from tests.support.core.careless import ANSWERED, FAULTS, HARMLESS, SLIPS, Careless
 from tests.support.core.scratch import Client, Log, Scratch, named
 from tests.support.core.shelf import Shelf

@@ -26,7 +26,7 @@ import pytest
 from folkmoot.core.state.applying.transactions import TransactionRunner
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.storage.snapshots.compaction import OperationSpans
+from folkmoot.server.storage.snapshots.compaction import OperationSpans
 from tests.support.core.differential import compare
 from tests.support.core.feature_histories import LEVELS, QUOTAS
 from tests.support.core.without_rejections import EXEMPT, OMITTED, TRACE

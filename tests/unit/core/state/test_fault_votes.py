@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD
 from folkmoot.core.state.apply_results import Applied, Found
@@ -23,7 +24,6 @@ from folkmoot.core.state.machine_faults.votes import (
     encode_findings,
 )
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack
 from tests.support.core.disks import leave_free
 from tests.support.core.members import STORAGE, Members
 from tests.support.core.scratch import Other, Scratch
@@ -82,7 +82,7 @@ def test_a_fault_costs_nothing_once_all_have_said_what_they_found() -> None:
 def test_installing_a_snapshot_ends_the_wait_for_verdicts_on_older_faults() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
-    findings.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(1, [FAULT], [])]}), {}, QUORUMS)
     assert not findings.is_quiet
     findings.begin_from(FAULT.index)
     assert findings.is_quiet
@@ -373,9 +373,9 @@ def test_a_verdict_is_awaited_only_while_there_can_be_one() -> None:
     for node_id, error in ((2, "raised ValueError"), (3, "raised TypeError")):
         assert findings.is_open
         other = attrs.evolve(FAULT, error=error)
-        findings.applied(Applied(found=[Found(node_id, [other], [])]), {}, QUORUMS)
+        findings.applied(Applied(notices={Found: [Found(node_id, [other], [])]}), {}, QUORUMS)
     assert findings.is_open, "it has not said itself what it found"
-    findings.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(1, [FAULT], [])]}), {}, QUORUMS)
     assert not findings.is_open
 
 
@@ -388,7 +388,7 @@ def test_only_marked_faults_in_the_snapshot_await_a_verdict() -> None:
 
 def test_a_low_disk_does_not_wait_for_a_verdict() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
-    findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(2, [FAULT], [])]}), {}, QUORUMS)
     assert findings.forbids_freeze(is_disk_low=False)
     assert not findings.forbids_freeze(is_disk_low=True)
     findings.could_not_save(5)
@@ -398,9 +398,9 @@ def test_a_low_disk_does_not_wait_for_a_verdict() -> None:
 def test_the_number_of_remembered_verdicts_is_bounded() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     faults = [Fault(index, 5, "", "") for index in range(KEYS_MAX + 5)]
-    findings.applied(Applied(found=[Found(1, faults, [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(1, faults, [])]}), {}, QUORUMS)
     assert len(findings.reports.cases) == KEYS_MAX + 5, "they await a verdict"
-    findings.applied(Applied(found=[Found(2, faults, [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(2, faults, [])]}), {}, QUORUMS)
     assert next(iter(findings.reports.cases)) == (5, 5)
     assert len(findings.reports.cases) == KEYS_MAX
 
@@ -409,7 +409,7 @@ def test_a_fault_report_that_is_in_the_log_is_not_repeated() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
     assert findings.next_report(now=0.0) is not None
-    findings.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(1, [FAULT], [])]}), {}, QUORUMS)
     assert findings.next_report(now=1.0) is None
 
 
@@ -418,7 +418,9 @@ def test_many_faults_at_once_are_told_at_once() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     faults = [attrs.evolve(FAULT, index=index) for index in range(KEYS_MAX + 76)]
     findings.applied(
-        Applied(failed=[ResourceFailed("bad", one, None) for one in faults]), {}, QUORUMS
+        Applied(notices={ResourceFailed: [ResourceFailed("bad", one, None) for one in faults]}),
+        {},
+        QUORUMS,
     )
     told = []
     while (group := findings.next_report(now=1.0)) is not None:
@@ -434,7 +436,7 @@ def test_fault_reports_are_split_into_entries_of_bounded_size() -> None:
     count = FAULTS_MAX + 5
     findings = Findings(NodeId(1), 1.0, 0)
     faults = [Fault(index, 5, "'set'", "raised KeyError") for index in range(1, count + 1)]
-    findings.applied(Applied(found=[Found(2, faults, [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(2, faults, [])]}), {}, QUORUMS)
     for resource_id in range(count):
         findings.could_not_save(resource_id)
     told = []
@@ -443,7 +445,7 @@ def test_fault_reports_are_split_into_entries_of_bounded_size() -> None:
         assert group is not None
         said = decode_findings(group.payload)
         told.append((len(said.faults), len(said.unsaved)))
-        findings.applied(Applied(found=[said]), {}, [{NodeId(1), NodeId(3)}])
+        findings.applied(Applied(notices={Found: [said]}), {}, [{NodeId(1), NodeId(3)}])
     assert told == [(FAULTS_MAX, FAULTS_MAX), (5, 5)]
     assert findings.next_report(4.0) is None
 

@@ -116,7 +116,7 @@ def test_a_fault_of_an_absent_resource_is_disputed_only_if_it_never_occurred_her
     findings = Findings(NodeId(1), 1.0, base, known)
     if where == "failed here":
         findings.applied(failed(FAULT), {}, QUORUMS)
-    findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(2, [FAULT], [])]}), {}, QUORUMS)
     group = findings.next_report(0.0)
     assert group is not None
     assert decode_findings(group.payload).faults == [SOUND if where == "nowhere" else FAULT]
@@ -201,5 +201,7 @@ def test_a_fault_that_was_forgotten_here_is_not_denied() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     for index in range(17, 17 + KEYS_MAX + 1):
         findings.applied(failed(attrs.evolve(FAULT, index=index)), {}, QUORUMS)
-    findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, [{NodeId(1), NodeId(2)}])
+    findings.applied(
+        Applied(notices={Found: [Found(2, [FAULT], [])]}), {}, [{NodeId(1), NodeId(2)}]
+    )
     assert findings.reports.cases[17, 5].votes == {2: FAULT}

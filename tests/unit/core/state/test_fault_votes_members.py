@@ -13,7 +13,6 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import as_of
 from folkmoot.core.replica.member_frames import FORWARD
-from folkmoot.core.server.startup import quorums_of
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.machine_faults import MachineFault, Outvoted
 from folkmoot.core.state.machine_faults.votes import (
@@ -26,6 +25,7 @@ from folkmoot.core.state.machine_faults.votes import (
 )
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
+from folkmoot.server.startup import quorums_of
 from tests.support.core.members import Members
 from tests.support.core.scratch import Scratch
 from tests.support.raft.network import voters
@@ -188,9 +188,9 @@ def test_a_fault_report_is_repeated_until_there_is_a_verdict() -> None:
         assert group is not None
         found = decode_findings(group.payload)
         assert found.faults == [FAULT]
-        findings.applied(Applied(found=[found]), {}, QUORUMS)
+        findings.applied(Applied(notices={Found: [found]}), {}, QUORUMS)
         assert findings.next_report(now + REMIND - 1) is None
-    findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, QUORUMS)
+    findings.applied(Applied(notices={Found: [Found(2, [FAULT], [])]}), {}, QUORUMS)
     assert findings.next_report(10 * REMIND) is None
 
 
@@ -198,25 +198,25 @@ def test_a_member_without_the_faulty_resource_accepts_any_verdict() -> None:
     """Reproduces a member that stopped, as it agreed with whoever spoke last."""
     findings = Findings(NodeId(1), 1.0, base=FAULT.index)
     for node_id, fault in ((2, FAULT), (1, FAULT), (3, SOUND)):
-        findings.applied(Applied(found=[Found(node_id, [fault], [])]), {}, QUORUMS)
+        findings.applied(Applied(notices={Found: [Found(node_id, [fault], [])]}), {}, QUORUMS)
 
 
 def test_a_member_that_starts_from_a_diverged_snapshot_learns_the_verdict() -> None:
     """A low disk does not wait for a verdict: what was said before may be gone from the log."""
     first, late = Findings(NodeId(1), 1.0, 0), Findings(NodeId(3), 1.0, base=20)
     first.applied(failed(FAULT), {}, QUORUMS)
-    first.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
+    first.applied(Applied(notices={Found: [Found(1, [FAULT], [])]}), {}, QUORUMS)
     resource = Resource(FAULT.resource_id, "bad", "scratch", 1, {}, 1, Scratch({}))
     found = Found(2, [FAULT], [])
     for speaker, expected in ((late, SOUND), (first, FAULT)):
-        first.applied(Applied(found=[found]), {}, QUORUMS)
-        late.applied(Applied(found=[found]), {resource.id: resource}, QUORUMS)
+        first.applied(Applied(notices={Found: [found]}), {}, QUORUMS)
+        late.applied(Applied(notices={Found: [found]}), {resource.id: resource}, QUORUMS)
         group = speaker.next_report(0.0)
         assert group is not None
         found = decode_findings(group.payload)
         assert found.faults == [expected]
     with pytest.raises(Outvoted):
-        late.applied(Applied(found=[found]), {resource.id: resource}, QUORUMS)
+        late.applied(Applied(notices={Found: [found]}), {resource.id: resource}, QUORUMS)
 
 
 # -- the same for all ------------------------------------------------------------------------------
@@ -271,7 +271,7 @@ class Story:
             ]
             quorums = self.configuration_at(batch.last_index).quorums
             with suppress(Outvoted):
-                findings.applied(Applied(found=found), {}, quorums)
+                findings.applied(Applied(notices={Found: found}), {}, quorums)
         return dict(verdicts(findings.reports, index))
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.state import journal
 from folkmoot.core.state.journal import EndedSession, Journal, LossReport, decode_loss_report
-from folkmoot.transport.codec import pack
 from tests.support.cli.directories import small_cluster
 
 

@@ -10,12 +10,12 @@ import pytest
 import folkmoot
 from benchmarks.scale import pauses
 from benchmarks.scale.sizes import State
-from folkmoot.core.server import garbage_collector
-from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.state import deadlines
 from folkmoot.core.state.deadlines import WALL, Deadlines, WallDeadline
 from folkmoot.core.util import disposal, sharded_dict, sorted_keys
-from folkmoot.views.diagnosis import of_sizes
+from folkmoot.server import garbage_collector
+from folkmoot.server.memory_upkeep import MemoryUpkeep
+from folkmoot.server.reports.diagnosis import of_sizes
 from tests.support import invariants, low_bounds
 from tests.support.core.histories import History
 from tests.support.sampling import scaled
@@ -150,7 +150,8 @@ def test_a_snapshot_has_all_that_a_large_clear_superseded(monkeypatch, is_given_
 
 @pytest.mark.anyio
 async def test_a_server_frees_between_its_turns(monkeypatch):
-    monkeypatch.setattr("folkmoot.core.server.memory_upkeep.EVERY_S", 0)
+    monkeypatch.setattr("folkmoot.server.memory_upkeep.EVERY_S", 0)
+    monkeypatch.setattr("folkmoot.core.replica.serving.instant_writes.TURN_S", 0)
     async with folkmoot.open("memory://") as cluster:
         await cluster.counter("turns").add(1)
         disposal.dispose(disposal.emptying(items := [1, 2], 1))

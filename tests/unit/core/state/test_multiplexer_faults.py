@@ -8,6 +8,7 @@ import pytest
 
 from folkmoot.core.errors import CommandError, ConfigError
 from folkmoot.core.protocol.batch import decode_batch
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import context
@@ -16,7 +17,6 @@ from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions.events import PendingEvents
-from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import SMALL, Client, Log, Other, Scratch, codes, named, session_of
 from tests.support.core.snapshot_twin import finish, restore
 

@@ -3,9 +3,9 @@
 import pytest
 
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack
 from tests.support.core.scratch import named
 from tests.support.state.access import ANN, DENIED, World
 from tests.support.state.transactions import together

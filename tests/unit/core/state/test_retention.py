@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import CommandError, StorageCorrupt
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.core.protocol.snapshot_data import Items, RecordKind
 from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.multiplexer import MachineFault
@@ -20,7 +21,6 @@ from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.restore import ItemContext, Restore
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from folkmoot.transport.codec import pack, unpack
 from tests.support import low_bounds
 from tests.support.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server
 from tests.support.core.snapshot_twin import SnapshotTwin, restore

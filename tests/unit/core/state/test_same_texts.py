@@ -12,19 +12,20 @@ from collections.abc import Iterator
 import pytest
 
 from folkmoot.core.errors import CommandError
+from folkmoot.core.public_names import defining_module
 from tests.support.core import pins
 
 ADVICE = """
 Replicas compare these texts, and count their bytes against a session's limit. To show users better
-words, translate the message in folkmoot/core/session/error_messages.py. If a text cannot reach
+words, translate the message in folkmoot/core/diagnostics/server_texts.py. If a text cannot reach
 replicated state, add its class or function to LOCAL, and delete its line.
 """
 LOCAL = {
     # These stop one server, or go to its logs.
     *("MachineFault", "MachineMissing", "StorageCorrupt", "KnownFault", "check_known", "lacking"),
-    *("TraceEvent", "rescue_command", "index_in"),
+    *("TraceEvent", "rescue_command"),
     # These check a machine's class when it is defined.
-    *("Registry", "check_hooks", "declared_action"),
+    *("Registry", "check_hooks", "_check_actions", "declared_action"),
     # A fault records the type of an exception, but not its text.
     *("STALE_CONTEXT", "wrong_kind", "NotImplementedError"),
     # Only clients and queries use these.
@@ -32,7 +33,7 @@ LOCAL = {
     # This refuses a connection.
     "other_identity",
     # These hold Python names.
-    *("__all__", "__slots__", "__repr__", "TypeVar", "ParamSpec", "NewType"),
+    *("__all__", "__slots__", "__repr__", "TypeVar", "ParamSpec", "NewType", "export"),
 }
 """Exempts the definitions of these names, calls to them, and their subclasses."""
 LOCAL_IN_STATE = {"UsageError", "TypeError"}
@@ -40,7 +41,7 @@ LOCAL_IN_STATE = {"UsageError", "TypeError"}
 ERRORS = {
     kind.__name__
     for kind in CommandError.__subclasses__()
-    if kind.__module__ == CommandError.__module__
+    if defining_module(kind) == defining_module(CommandError)
 }
 """Their codes are replicated too, so a message is pinned together with its class."""
 

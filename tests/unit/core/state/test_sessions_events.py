@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.sessions.events import KEPT, PendingEvents
-from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import Client, Log, named
 
 SUM = named("sum")

@@ -14,7 +14,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.session.requests import Ending
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.testing import simulate

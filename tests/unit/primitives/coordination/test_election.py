@@ -9,8 +9,8 @@ import anyio.lowlevel
 import pytest
 
 import folkmoot
-from folkmoot.core.client.client import Client
-from folkmoot.core.client.resource import Undo
+from folkmoot.client.client import Client
+from folkmoot.client.resource import Undo
 from folkmoot.core.errors import (
     ElectionTimeout,
     LeadershipLost,

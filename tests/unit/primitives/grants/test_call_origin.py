@@ -111,7 +111,7 @@ async def test_acquire_behaves_like_any_coroutine_function(cluster):
     await mock.create_autospec(folkmoot.Lock, instance=True).acquire_nowait()
     with pytest.raises(TypeError, match="nonsense"):
         lock.acquire_nowait(nonsense=1)
-    with pytest.raises(folkmoot.UsageError, match="acquire_nowait"):
+    with pytest.raises(TypeError, match="blocking"):
         lock.acquire(blocking=False)
 
 

@@ -11,12 +11,12 @@ import anyio.lowlevel
 import anyio.to_thread
 import pytest
 
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.errors import (
     ClosedError,
     LockLost,
     SessionExpired,
 )
-from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
 from tests.support.primitives.rig import Cluster, holder_and_waiters, lock, rig
@@ -146,7 +146,7 @@ async def refuse_once(cluster: Cluster) -> None:
 
 
 async def test_a_withdrawal_that_is_refused_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.session.traffic.PAUSE_S", 0)
+    monkeypatch.setattr("folkmoot.client.session.traffic.PAUSE_S", 0)
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         grant = await lock(a).acquire()
@@ -381,7 +381,7 @@ async def test_a_native_cancellation_does_not_take_the_release_back(rigged) -> N
 async def test_a_release_that_is_refused_ends_with_the_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("folkmoot.core.session.traffic.PAUSE_S", 60)
+    monkeypatch.setattr("folkmoot.client.session.traffic.PAUSE_S", 60)
     async with rig() as cluster, anyio.create_task_group() as tasks:
         left: list[str] = []
 

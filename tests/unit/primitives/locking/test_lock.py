@@ -10,7 +10,7 @@ import anyio.to_thread
 import pytest
 from anyio.abc import TaskStatus
 
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.errors import (
     ClosedError,
     ConfigError,

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.errors import LockLost, LockTimeout, UsageError
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
 from tests.support.primitives.rig import kept

@@ -9,7 +9,7 @@ import anyio.lowlevel
 import pytest
 from anyio.abc import TaskStatus
 
-from folkmoot.core.client.client import Client
+from folkmoot.client.client import Client
 from folkmoot.core.errors import (
     ConfigError,
     Fenced,

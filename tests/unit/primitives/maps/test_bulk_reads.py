@@ -3,7 +3,7 @@
 import pytest
 
 from folkmoot import Entry
-from folkmoot.core.client.client import ResourceHandle
+from folkmoot.client.client import ResourceHandle
 from folkmoot.primitives.maps import map_machine
 from tests.support.primitives.rig import rig
 

@@ -12,7 +12,7 @@ import attrs
 import pytest
 from anyio.abc import TaskStatus
 
-from folkmoot.core.client.deadline import Deadline
+from folkmoot.client.deadline import Deadline
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     ClosedError,

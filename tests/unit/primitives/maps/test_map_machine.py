@@ -8,6 +8,7 @@ from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded
+from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.primitives.maps.map_machine import (
     CLEAR_KEYS_MAX,
     EVENTS_MAX,
@@ -22,7 +23,6 @@ from folkmoot.primitives.watching.subscription_table import (
     PREFIX_LENGTH_MAX,
 )
 from folkmoot.testing.machine import Event
-from folkmoot.transport.codec import pack, unpack
 from tests.support.primitives.harness import Harness
 from tests.support.sampling import scaled
 

@@ -10,11 +10,11 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.api.stored_values import record_codec
-from folkmoot.core.client.connections import Connection
-from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.client.connections import Connection
 from folkmoot.primitives.maps.view_contents import State
 from folkmoot.primitives.maps.view_follower import StateWatch
+from folkmoot.primitives.values.stored_values import record_codec
+from folkmoot.runtime.wakeup import Waiter
 from folkmoot.testing import simulate
 from tests.support.sampling import scaled
 

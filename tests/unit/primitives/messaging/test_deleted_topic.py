@@ -14,7 +14,10 @@ def test_a_deletion_between_two_sessions_is_a_gap(is_live, is_deleted, expected)
 
     async def subscriber():
         await anyio.sleep(0 if is_live else 6)  # a late one reads its first message from a page
-        async with folkmoot.open() as cluster, cluster.topic("t").subscribe(since=0) as messages:
+        async with (
+            folkmoot.open() as cluster,
+            cluster.topic("t").subscribe(since=0, follow=True) as messages,
+        ):
             async for message in messages:
                 seen.append("gap" if isinstance(message, folkmoot.Resync) else message.value)  # noqa: PERF401
 

@@ -75,7 +75,7 @@ def test_nothing_is_given_to_a_session_that_has_ended() -> None:
 
 
 def test_a_worker_that_pauses_ends_with_its_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.client.deadline.retry_delay", lambda *_: 3600)
+    monkeypatch.setattr("folkmoot.client.deadline.retry_delay", lambda *_: 3600)
 
     async def job(task: folkmoot.Task[int]) -> None:
         raise LimitExceeded("the worker pauses after this")

@@ -7,8 +7,8 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.server.reports import queues
 from folkmoot.testing import MachineHarness
-from folkmoot.views import queues
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.client.background import Periodic
+from folkmoot.client.background import Periodic
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.errors import ConditionFailed
-from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.support.primitives.simulated import simulate_process

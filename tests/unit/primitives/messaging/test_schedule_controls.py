@@ -8,10 +8,11 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+from folkmoot.server.reports.queues import diagnose_queues
 from folkmoot.testing import MachineHarness, Simulation, virtual_time
-from folkmoot.views.queues import diagnose_queues
 from tests.releases.old_store import announce_level
 from tests.support.polling import wait_until
+from tests.support.primitives.simulated import run
 
 
 class Site:
@@ -201,3 +202,17 @@ async def test_a_timing_that_would_not_do_what_it_says_is_refused(cron, options,
         assert cluster.schedule("fits", "*/60 */24 * * *").next_due
         with pytest.raises(folkmoot.UsageError, match=text):
             cluster.schedule("s", cron, **options)
+
+
+@pytest.mark.parametrize("every", [60, 90])
+def test_a_worker_reports_that_another_client_has_a_different_timing(every, caplog):
+    async def program(one, other):
+        async with Site(one).worker(every=30):
+            await anyio.sleep(1)
+        async with Site(one).worker(every=60):
+            await anyio.sleep(1)
+            async with Site(other).worker(every=every):
+                await anyio.sleep(100)
+
+    run(program)
+    assert caplog.text.count("with a different timing") == (every != 60)

@@ -6,6 +6,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 
+from folkmoot.client.session.requests import Ending
 from folkmoot.core.errors import (
     ClosedError,
     ConfigError,
@@ -14,7 +15,6 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     UsageError,
 )
-from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.messaging.topic import Consumer, Delivery, Message, Messages, Topic
 from folkmoot.primitives.values.encoding import Undecodable
 from folkmoot.primitives.watching import subscription as _subscription

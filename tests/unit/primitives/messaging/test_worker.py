@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.client.resource import ResourceHandle
 from folkmoot.primitives.messaging import worker_pool
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import simulate

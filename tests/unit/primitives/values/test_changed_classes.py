@@ -3,6 +3,7 @@
 import dataclasses
 import enum
 import itertools
+import json
 import math
 import uuid
 from collections import OrderedDict, defaultdict, deque
@@ -281,9 +282,12 @@ def test_renaming_a_field_never_changes_another(mode, convert, stored, is_rename
         _convert = pydantic.model_validator(mode=mode)(classmethod(function[mode]))
 
     # pydantic 2.11 follows aliases by itself behind a "wrap" validator.
-    is_paid = is_renamed or Model.model_validate(stored, by_alias=False, by_name=True).is_paid
-    for found in read(Model, stored), read(Box[Model | int], {"item": stored}).item:
-        assert (found.price, found.is_paid) == (Decimal("19.99"), is_paid)
+    if is_renamed or Model.model_validate(stored, by_alias=False, by_name=True).is_paid:
+        for found in read(Model, stored), read(Box[Model | int], {"item": stored}).item:
+            assert (found.price, found.is_paid) == (Decimal("19.99"), True)
+    else:
+        assert_alias_is_refused(Model, stored)
+        assert_alias_is_refused(Box[Model | int], {"item": stored})
 
 
 @pytest.mark.parametrize("is_stamp_nested", [False, True])
@@ -317,7 +321,54 @@ def test_a_validator_must_move_a_key_to_the_name_and_not_the_alias(convert, is_r
     class Model(New):
         _convert = pydantic.model_validator(mode="before")(convert)
 
-    assert read(Model, {"PAID": True}).is_paid is is_renamed
+    if is_renamed:
+        assert read(Model, {"PAID": True}).is_paid
+    else:
+        assert_alias_is_refused(Model, {"PAID": True})
+
+
+def assert_alias_is_refused(kind, stored):
+    with pytest.raises(ERROR, match="is_paid is stored under its alias"):
+        read(kind, stored)
+
+
+class Extras(BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, New]
+
+
+class Parsed(New):
+    _parse = pydantic.model_validator(mode="before")(
+        lambda data: json.loads(data) if isinstance(data, str) else data
+    )
+
+
+class Former(BaseModel):
+    paid: bool = False
+
+
+Tagged = Annotated[
+    Annotated[New, pydantic.Tag("new")] | Annotated[Former, pydantic.Tag("former")],
+    pydantic.Discriminator(lambda _: "new"),
+]
+
+
+@pytest.mark.parametrize(
+    ("kind", "place"),
+    [
+        (Annotated[New | dict, Field(union_mode="left_to_right")], lambda one: one),
+        (pydantic.Json[New], json.dumps),
+        (pydantic.Json[frozenset[New]], lambda one: json.dumps([one])),
+        (pydantic.Json[Validated], json.dumps),
+        (Parsed, json.dumps),
+        (Extras, lambda one: {"order": one}),
+        (Tagged, lambda one: one),
+    ],
+)
+def test_a_field_never_takes_its_default_in_place_of_a_value_under_its_alias(kind, place):
+    assert_alias_is_refused(Box[kind], {"item": place({"paid": True})})
+    for stored in {"is_paid": True}, {"is_paid": False, "paid": True}, {}:
+        found = read(Box[kind], {"item": place(stored)})
+        assert f"is_paid={stored.get('is_paid', False)}" in repr(found)
 
 
 def test_a_deep_recursive_model_with_a_validator_is_renamed():

@@ -7,10 +7,10 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.api.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 from folkmoot.core.state import machine
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read
+from folkmoot.primitives.values.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 from folkmoot.testing import simulate
 from tests.support.primitives.codecs import Literals, in_one_tick, stored, two_clients
 

@@ -53,3 +53,23 @@ def test_malformed_tags_are_rejected(form):
 def test_lossy_json_is_rejected(text, message):
     with pytest.raises(ValueError, match=message):
         loads(text)
+
+
+@pytest.mark.parametrize(
+    ("value", "form"),
+    [
+        (b"\0", {"$bytes": "AA=="}),
+        (-(2**53), {"$int": "-9007199254740992"}),
+        (float("inf"), {"$float": "inf"}),
+        ({1: None}, {"$map": [[1, None]]}),
+        ({"$int": "1"}, {"$map": [["$int", "1"]]}),
+    ],
+)
+@pytest.mark.parametrize("depth", [0, 1, 40])
+def test_only_a_value_that_needs_a_tag_somewhere_is_copied(value, form, depth):
+    plain = [{"id": 1, "name": "a", "tags": [True, None, 0.5]}]
+    assert to_form(plain) is from_form(plain) is plain
+    for _ in range(depth):
+        value, form = ([*plain, {"a": 1, "last": one}] for one in (value, form))
+    assert to_form(value) == form
+    assert from_form(form) == value

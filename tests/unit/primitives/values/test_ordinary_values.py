@@ -11,9 +11,9 @@ from pydantic import BaseModel, Field, RootModel, SecretStr, computed_field
 
 import folkmoot.sync
 from folkmoot import DecodeError, UsageError
-from folkmoot.primitives.coordination.group import _weight
+from folkmoot.core.protocol.codec import pack
+from folkmoot.primitives.coordination._assignment import Assignment
 from folkmoot.primitives.values.encoding import Values
-from folkmoot.transport.codec import pack
 
 np = pytest.importorskip("numpy")
 
@@ -196,4 +196,5 @@ def test_unknown_fields_stay_with_their_record(line, codec):
 
 
 def test_groups_assign_an_enum_key_like_its_string():
-    assert _weight("member", Color.RED) == _weight("member", "red")
+    names = [f"member{number}" for number in range(100)]
+    assert Assignment(names, [Color.RED]).finish() == Assignment(names, ["red"]).finish()

@@ -9,6 +9,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.client.session.events import Event
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.primitives.watching import buffer_limits
 from folkmoot.primitives.watching.subscription import Gap
@@ -225,7 +226,7 @@ def test_an_event_does_not_touch_other_watches_or_views():
         sys.setprofile(lambda *_: calls.append(None))
         try:
             resource = cluster.map("m")._resource
-            cluster.client.requests.publish(resource, 1, "set", ["unwatched", b"\x01", None])
+            cluster.client.requests.publish(resource, Event(1, "set", ["unwatched", b"\x01", None]))
         finally:
             sys.setprofile(None)
         return len(calls), len(resource.listeners)

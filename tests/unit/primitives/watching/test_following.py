@@ -37,7 +37,7 @@ def test_view_follows_each_new_resource_without_creating_one(kind):
                 await view.wait_for(timeout=2)
                 assert (contents(view), view.is_stale, view.error) == ([new], False, None)
         assert not a.client.requests.all()
-        assert not a.client.listeners
+        assert not any(one.listeners for one in a.client.core.targets.handles())
 
     run(program)
 

@@ -30,7 +30,8 @@ def test_a_key_finds_each_of_its_subscribers_once(
         else:
             gone = [model.pop((who, where))] if (who, where) in model else []
             assert subscriptions.remove(who, *where) == gone
-        assert subscriptions.has(*where) is any(where == other for _, other in model)
+        kind, text = where
+        assert (text in subscriptions._table(kind)) is any(where == other for _, other in model)
         # Asked after each step, as it remembers what it has found.
         wanted = {who for who, (kind, text) in model if _fits(key, kind, text)}
         assert list(subscriptions.matching(key)) == sorted(wanted)

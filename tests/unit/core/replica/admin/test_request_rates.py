@@ -3,10 +3,10 @@
 import pytest
 
 from folkmoot.core.protocol.client_frames import QUESTION_BODY, READ, FrameType
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.replica.admin.session_requests import RATES_MAX
 from folkmoot.core.replica.serving.request_rate import RequestRate
-from folkmoot.core.server.joining import RESPONSE_BYTES_MAX
-from folkmoot.transport.codec import pack
+from folkmoot.server.joining import RESPONSE_BYTES_MAX
 from tests.support.replica.links import ADD, Client, served
 
 

@@ -6,19 +6,19 @@ from collections import Counter
 import attrs
 import pytest
 
-from folkmoot.admin.metrics import _of_limits
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.limits import DAY_S, LIMITS, LimitWarning
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.replica.maintenance import limit_survey
 from folkmoot.core.replica.maintenance.largest_users import LargestUsers, top_prefix
-from folkmoot.core.server.self_report import RecentEvents
 from folkmoot.core.state.access import policy_commands
 from folkmoot.core.state.access.policy import ALL_QUOTAS
 from folkmoot.core.state.sessions.table import hash_secret
-from folkmoot.views import diagnosis
-from folkmoot.views.members import merge
-from folkmoot.views.problems import MEASURES, State, problems_of
+from folkmoot.server.admin.metrics import _of_limits
+from folkmoot.server.reports import diagnosis
+from folkmoot.server.reports.members import merge
+from folkmoot.server.reports.problems import MEASURES, State, problems_of
+from folkmoot.server.self_report import RecentEvents
 from tests import ROOT
 from tests.support.replica.access import ANN, Caller, cluster
 

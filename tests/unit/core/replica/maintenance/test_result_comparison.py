@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import CommandError, ConfigError, RemoteProtocolError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.replica.maintenance import result_comparison
 from folkmoot.core.replica.maintenance.result_comparison import PATIENCE
@@ -16,7 +17,6 @@ from folkmoot.core.replica.member_frames import CHECKSUMS, decode_checksums
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults.votes import decode_findings, encode_findings
 from folkmoot.core.state.resources import result_checksums
-from folkmoot.transport.codec import pack
 from tests.support.core.members import Members
 from tests.support.core.scratch import named
 

@@ -24,8 +24,8 @@ from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from folkmoot.views.members import merge
-from folkmoot.views.problems import MEASURES, State, problems_of
+from folkmoot.server.reports.members import merge
+from folkmoot.server.reports.problems import MEASURES, State, problems_of
 from tests.support.core.members import Members, Wired
 from tests.support.core.scratch import named
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack
 from tests.support.core.members import Members
 from tests.support.replica.membership import hello
 

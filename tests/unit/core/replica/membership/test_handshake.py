@@ -9,13 +9,13 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, decode
+from folkmoot.core.protocol.codec import pack
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.protocol.identity import NO_CLUSTER
-from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack
-from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members, OneMember
 from tests.support.replica.membership import hello
+from tests.support.storage.faulty_files import FaultyFiles
 
 
 def founded(**others: Any) -> Members:
@@ -54,7 +54,7 @@ def test_bug_d7_a_lost_disk_does_not_vote_again() -> None:
     """It stops, and says that the cluster has begun without this directory."""
     world = founded()
     world[3].kill()
-    world[3].files = MemoryFiles()
+    world[3].files = FaultyFiles()
     world[3].start()
     error = world[3].replica.lifecycle.not_a_member
     assert "but the data directory of member 3 is new" in str(error)
@@ -127,7 +127,7 @@ def test_a_server_that_was_started_as_another_one_at_first_is_itself_later() -> 
     world = Members()
     world.cluster_id = NO_CLUSTER
     world.start(2, 3)
-    wrong = OneMember(world, 2, MemoryFiles())
+    wrong = OneMember(world, 2, FaultyFiles())
     wrong.start()
     wrong.greet()
     wrong.kill()
@@ -246,7 +246,7 @@ def test_an_old_copy_of_a_directory_is_found_out_by_what_it_lacks() -> None:
     world.put("color", "green")
     world.settle()
     follower.kill()
-    follower.files = MemoryFiles(copy)
+    follower.files = FaultyFiles(copy)
     follower.start()
     world.run(1)
     assert "its data directory is an old copy" in str(follower.replica.lifecycle.not_a_member)
@@ -271,7 +271,7 @@ def test_the_founder_does_not_lead_from_a_copy_of_the_time_when_it_was_alone() -
     world.settle()
     world[1].kill()
     world.elect()
-    world[1].files = MemoryFiles(copy)
+    world[1].files = FaultyFiles(copy)
     world[1].start()
     assert "this data directory is an old copy" in str(world[1].replica.lifecycle.not_a_member)
 

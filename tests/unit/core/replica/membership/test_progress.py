@@ -5,11 +5,11 @@ import math
 import attrs
 import pytest
 
-from folkmoot.admin.metrics import _of_members
 from folkmoot.core.errors import Unavailable
 from folkmoot.core.replica.member_progress import MemberRecovered, MemberStalled
-from folkmoot.views import diagnosis
-from folkmoot.views.problems import MEASURES, State, problems_of
+from folkmoot.server.admin.metrics import _of_members
+from folkmoot.server.reports import diagnosis
+from folkmoot.server.reports.problems import MEASURES, State, problems_of
 from tests.support.core.members import STEP_S
 from tests.support.replica.membership import (
     begin,

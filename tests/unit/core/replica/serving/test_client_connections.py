@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
-from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
 from tests.support.replica.links import Client, Link, served
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from folkmoot.core.protocol.client_frames import FrameType, encode
+from folkmoot.core.protocol.frame import FrameReader
 from folkmoot.core.replica.serving.output import TURN_S
 from folkmoot.primitives.maps.map_machine import MapMachine
-from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
 from tests.support.replica.links import Client, served
 

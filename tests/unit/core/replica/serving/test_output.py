@@ -10,6 +10,7 @@ import pytest
 
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.frame import Frame, FrameReader
 from folkmoot.core.replica.admin import dispatch as admin_requests
 from folkmoot.core.replica.admin.dispatch import ADMIN_WORK
 from folkmoot.core.replica.applier import APPLY_S
@@ -18,7 +19,6 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.output import TURN_BYTES, TURN_S
 from folkmoot.core.snapshot import compaction_policy
 from folkmoot.core.state.machine import Registry
-from folkmoot.transport.frame import Frame, FrameReader
 from tests.support.core.members import STORAGE, Members
 from tests.support.replica.links import Client, Link, Slow, served
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from folkmoot.api.explanation import explanation
+from folkmoot.client.explanation import explanation
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.levels import PROGRAM
-from folkmoot.transport.codec import pack
 from tests.support.state.access import ANN, DENIED, OVER, World, code
 from tests.support.state.leases import LOCK, open_lease, scope
 

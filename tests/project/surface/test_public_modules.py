@@ -1,0 +1,78 @@
+"""Public classes carry their public module, and tools that rely on `__module__` still work."""
+
+import inspect
+import pickle  # noqa: TID251 - pickles name a class by its module
+import runpy
+import traceback
+import typing
+from importlib.util import find_spec
+
+import attrs
+import pytest
+
+import folkmoot
+import folkmoot.admin
+import folkmoot.kit
+import folkmoot.sync
+import folkmoot.testing
+from folkmoot.integrations._pyinstaller import hook_directories
+from tests.support.processes import run_python
+
+
+def classes_of(package):
+    return [*filter(inspect.isclass, (getattr(package, name) for name in package.__all__))]
+
+
+@pytest.mark.parametrize(
+    "package", [folkmoot, folkmoot.sync, folkmoot.testing], ids=["async", "sync", "testing"]
+)
+def test_each_class_names_the_package_that_exports_it(package):
+    for kind in classes_of(package):
+        assert kind.__module__ == package.__name__, "end its module with `publish(globals())`"
+        assert pickle.loads(pickle.dumps(kind)) is kind
+
+
+@pytest.mark.parametrize("package", [folkmoot.kit, folkmoot.admin], ids=["kit", "admin"])
+def test_a_class_names_another_module_only_if_folkmoot_does_not_export_it(package):
+    for kind in classes_of(package):
+        home = folkmoot if kind in classes_of(folkmoot) else package
+        assert kind.__module__ == home.__name__
+        assert pickle.loads(pickle.dumps(kind)) is kind
+
+
+def test_importing_the_kit_changes_no_pickle():
+    script = (
+        "import sys; from tests.releases.pickles import samples; before = samples()\n"
+        "assert 'folkmoot.kit' not in sys.modules\n"
+        "import folkmoot.kit; assert samples() == before"
+    )
+    run_python("-c", script, check=True)
+
+
+@pytest.mark.parametrize("function", [folkmoot.open, folkmoot.testing.simulate])
+def test_pyinstaller_bundles_what_is_imported_on_first_use(function):
+    package = folkmoot if function is folkmoot.open else folkmoot.testing
+    hook = runpy.run_path(f"{hook_directories()[0]}/hook-{package.__name__}.py")
+    assert hook["datas"] == [(f"{package.__file__}i", package.__name__.replace(".", "/"))]
+    assert function.__module__ in hook["hiddenimports"]
+    assert all(map(find_spec, hook["hiddenimports"]))
+
+
+def test_a_traceback_shows_the_public_name():
+    [line] = traceback.format_exception_only(folkmoot.LockTimeout("late"))
+    assert line == "folkmoot.LockTimeout: late\n"
+
+
+def test_the_name_does_not_depend_on_what_was_imported_first():
+    script = "from folkmoot.core import errors; print(errors.LockTimeout.__module__)"
+    assert run_python("-c", script, check=True).stdout == "folkmoot\n"
+
+
+def test_the_annotations_of_records_and_settings_can_be_resolved():
+    for kind in filter(attrs.has, classes_of(folkmoot)):
+        assert typing.get_type_hints(kind).keys() >= attrs.fields_dict(kind).keys()
+    assert typing.get_type_hints(folkmoot.ClientConfig)["tls"] is folkmoot.TlsConfig
+
+
+def test_the_annotations_of_a_blocking_grant_can_be_resolved():
+    assert "_entered" in typing.get_type_hints(folkmoot.sync.Grant)
