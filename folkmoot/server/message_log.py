@@ -31,6 +31,11 @@ def encrypt(text: str, keyring: Keyring) -> str:
     return f"[encrypted {cipher.stamp.hex()} {base64.b64encode(envelope).decode()}]"
 
 
+def is_encrypted(text: str) -> bool:
+    """Return whether any message in `text` is encrypted."""
+    return _MESSAGE.search(text) is not None
+
+
 def decrypt(text: str, keyring: Keyring) -> str:
     """Replace each encrypted message in `text` with its contents, or with why it is unreadable."""
 

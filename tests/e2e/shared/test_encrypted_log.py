@@ -58,8 +58,9 @@ def test_a_machines_error_is_encrypted(shared, keys, monkeypatch):
     assert not leaks(shared)
     assert all(text in messages(shared) for text in (*SECRETS, "Traceback", "serving shared://"))
     monkeypatch.delenv(KEYRING)
-    assert KEYRING in messages(shared)
-    assert "secret" not in messages(shared)
+    refusal = cli(["log", "messages", shared.path], code=2)
+    assert KEYRING in refusal.err
+    assert not refusal.out
 
 
 def test_the_report_of_a_hang_is_encrypted(shared, keys, monkeypatch):
