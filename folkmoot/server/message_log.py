@@ -31,9 +31,10 @@ def encrypt(text: str, keyring: Keyring) -> str:
     return f"[encrypted {cipher.stamp.hex()} {base64.b64encode(envelope).decode()}]"
 
 
-def is_encrypted(text: str) -> bool:
-    """Return whether any message in `text` is encrypted."""
-    return _MESSAGE.search(text) is not None
+def check_keyring(text: str, keyring: Keyring, where: str) -> None:
+    """Raise KeyMissing unless the keyring can read the latest encrypted message in `text`."""
+    for stamp, _ in _MESSAGE.findall(text)[-1:]:
+        keyring.cipher(_PURPOSE, bytes.fromhex(stamp), where)
 
 
 def decrypt(text: str, keyring: Keyring) -> str:

@@ -58,9 +58,12 @@ def test_a_machines_error_is_encrypted(shared, keys, monkeypatch):
     assert not leaks(shared)
     assert all(text in messages(shared) for text in (*SECRETS, "Traceback", "serving shared://"))
     monkeypatch.delenv(KEYRING)
-    refusal = cli(["log", "messages", shared.path], code=2)
+    refusal = cli(["log", "messages", shared.path], code=74)
     assert KEYRING in refusal.err
     assert not refusal.out
+    cli(["keyring", "init", f"{keys}-other"])
+    monkeypatch.setenv(KEYRING, f"{keys}-other")
+    assert "keys-other has only" in cli(["log", "messages", shared.path], code=74).err
 
 
 def test_the_report_of_a_hang_is_encrypted(shared, keys, monkeypatch):
