@@ -113,7 +113,10 @@ class QueueStatus:
     They are chosen from the running jobs and the first 10,000 delayed jobs to fall due.
     """
     expired: int = 0
-    """Jobs that were deleted because they had not started within their `expires`."""
+    """Jobs that were deleted because they had not started within their `expires`.
+
+    The count starts again when an empty queue that no client has open is removed.
+    """
     paused: bool = False
 
     @property

@@ -117,6 +117,15 @@ async def test_an_expired_job_is_counted_and_reported_but_never_run(cluster, cap
     assert await warnings(cluster) == ["queue 'q' has deleted 1 job(s) that did not start in time"]
 
 
+async def test_an_abandoned_queue_is_removed_once_its_jobs_have_expired(cluster):
+    await cluster.queue("reply").put("unread", expires=100)
+    await anyio.sleep(90)
+    assert [one.name for one in await cluster.resources()] == ["reply"]
+    await anyio.sleep(90)
+    assert not await cluster.resources()
+    assert (await cluster.client.admin("metrics"))["jobs_expired"] == 1
+
+
 async def test_a_job_that_has_started_does_not_expire_when_it_is_put_back(cluster):
     queue = cluster.queue("q")
     await queue.put("half done", expires=5)
