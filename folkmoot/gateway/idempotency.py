@@ -44,7 +44,8 @@ async def once(call: Call, scope: Scope, handler: Handler, arguments: dict[str, 
     key = call.key = Key(call.cluster, _key_in(call, scope), _request(call, scope), KEY_TTL_S)
     if not await can_record(call.cluster):
         detail = (
-            f"Idempotency-Key needs feature level {IDEMPOTENCY_LEVEL}: upgrade all servers first"
+            f"Idempotency-Key needs feature level {IDEMPOTENCY_LEVEL}: upgrade all servers first, "
+            "and on shared:// all workers"
         )
         raise Problem(501, "needs_upgrade", detail)
     run = keyed_grants.acquire if keyed_grants.returns_grant(handler) else _write
