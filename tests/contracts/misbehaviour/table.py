@@ -164,6 +164,11 @@ RULES = [
         {"kind": "schedule election semaphore lock", "fault": "killed"},
         {"report": "probably exited"},
     ),
+    # Commands and simulated clients use heartbeats. The server sees other processes exit.
+    (
+        {"kind": "schedule election semaphore lock", "fault": "killed", "runtime": "threads trio"},
+        {"report": "its process exited"},
+    ),
     ({"form": "grant.on_lost", "fault": "killed"}, {"report": ""}),
     # A barrier waits for a replacement of the missing party.
     ({"kind": "barrier", "fault": f"{_STOPS} finishes"}, _blocked_until("barrier.abort()")),
