@@ -22,6 +22,7 @@ from folkmoot.server.storage.keyring import Key, Keyring
 from folkmoot.server.storage.log_store import LogStore
 from tests.search.sim.checks import Violation
 from tests.search.sim.housekeeping import SimHousekeeping
+from tests.search.sim.trace import INSTANT_WRITES
 from tests.support.storage.faulty_files import FaultyFiles, PowerCut
 
 if TYPE_CHECKING:
@@ -169,7 +170,7 @@ class SimDisk:
         number = self._write_inline()
         if not self.member.is_up:
             raise Crashed
-        self.member.world.trace.count("writes between turns")
+        self.member.world.trace.count(INSTANT_WRITES)
         return number
 
     def _write_inline(self) -> int | None:

@@ -206,6 +206,8 @@ SLOW_SERVER = "ServedSoon waited for a slow server"
 """Counts the turns in which a client got more time, because its server was recently slow."""
 REFUSED_CLIENT = "ServedSoon waited for a refused client"
 """Counts the turns in which a client got more time, to finish its pause after a refusal."""
+INSTANT_WRITES = "writes between turns"
+"""Counts the writes of a member that is alone, which few runs of a cluster have."""
 APPLIED = ("ServedSoon applied", "CommitsSoon applied")
 """Counters of how often each availability check reached a verdict, instead of being skipped. A
 campaign of many seeds fails unless each is nonzero in at least half of its cluster runs.
@@ -215,7 +217,7 @@ campaign of many seeds fails unless each is nonzero in at least half of its clus
 class Trace:
     def __init__(self, scheduler: Scheduler) -> None:
         self.counts: dict[str, int] = dict.fromkeys(
-            (*SOMETIMES, *WITH_LEASES, *APPLIED, SLOW_SERVER, REFUSED_CLIENT), 0
+            (*SOMETIMES, *WITH_LEASES, *APPLIED, SLOW_SERVER, REFUSED_CLIENT, INSTANT_WRITES), 0
         )
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
