@@ -270,7 +270,7 @@ class Run:
         """Beat raises OtherCluster to its supervisor. That is the only expected traceback."""
         self._await("beat exits", self.services[-1].has_exited)
         log = (self.directory / "beat.log").rename(self.directory / "beat.log.ended")
-        if "errors.OtherCluster" not in log.read_text():
+        if "folkmoot.OtherCluster" not in log.read_text():
             raise Violation("beat exited without reporting OtherCluster")
 
     def _await_responses(self, text, count):
