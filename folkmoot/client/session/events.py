@@ -133,6 +133,8 @@ def decode_batch(batch: Any) -> tuple[int, int, list[tuple[int, str, Any, int]]]
     events = []
     try:
         for data in encoded:
+            if type(data) is not bytes:
+                raise TypeError
             resource_id, kind, payload = unpack_answer(data)
             if type(resource_id) is not int or type(kind) is not str:
                 raise TypeError

@@ -5,6 +5,7 @@ import pytest
 
 from folkmoot.client.session.events import decode_batch
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol import codec
 from folkmoot.core.protocol.client_frames import EVENTS, READ_RESULTS, RESULTS, decode_reply
 from folkmoot.core.protocol.codec import pack
 
@@ -48,6 +49,8 @@ def test_a_malformed_batch_is_refused(batch):
         pack({"a": 1, "b": 2, "c": 3}),
     ],
 )
-def test_a_malformed_event_is_refused(event):
+@pytest.mark.parametrize("keys_leak", [False, True])
+def test_a_malformed_event_is_refused(event, keys_leak, monkeypatch):
+    monkeypatch.setattr(codec, "_KEYS_LEAK", keys_leak)
     with pytest.raises(RemoteProtocolError, match="an event must be"):
         decode_batch([1, 0, [event]])
