@@ -14,6 +14,7 @@ input for that task and set its `Wakeup`. The caller of an operation waits for t
     loop_clock  the clock for deadlines, which includes the time that the host was suspended
     real_time   timers that keep running while a test freezes time
     native      operating system threads and locks under gevent
+    stacks      the frames of running threads
     reloader    detects the parent process of a development server's reloader
 
 May import only `core`. Pure code must not import this package.

@@ -11,11 +11,12 @@ import os
 import signal
 import sys
 import threading
-import traceback
 from types import FrameType
 
+from folkmoot.runtime.stacks import local_of, stack_of, thread_stack
+
 POLL_S = 0.5
-"""How often an election candidate checks for a reloader. One check is not enough, because
+"""How often running work calls `is_reloading`. The check at its start is not enough, because
 `app.run(debug=True)` starts the reloader after the application has been imported.
 """
 
@@ -24,7 +25,10 @@ _CHILD_VARIABLES = {_WERKZEUG: "WERKZEUG_RUN_MAIN", _DJANGO: "RUN_MAIN"}
 
 
 def is_reloader_parent() -> bool:
-    """Whether this process is a reloader's parent, or runs a command that will make it one."""
+    """Whether this process is a reloader's parent, or runs a command that will make it one.
+
+    This can read the main thread's stack. Call it when work starts, and then poll `is_reloading`.
+    """
     return _is_parent_of(_running_reloader() or _planned_reloader())
 
 
@@ -41,10 +45,8 @@ def _is_parent_of(reloader: str) -> bool:
 def main_stack() -> list[FrameType]:
     """Return the frames of the main thread, innermost first. Under gevent, the caller's."""
     ident = threading.main_thread().ident or 0
-    current = sys._current_frames  # noqa: SLF001 - documented, despite its name
-    is_caller = ident == threading.get_ident()
-    main = (None if is_caller else current().get(ident)) or sys._getframe(1)  # noqa: SLF001
-    return [frame for frame, _ in traceback.walk_stack(main)]
+    main = [] if ident == threading.get_ident() else thread_stack(ident)
+    return (main or stack_of(sys._getframe(1)))[::-1]  # noqa: SLF001 - documented, despite its name
 
 
 def _running_reloader() -> str:
@@ -60,11 +62,11 @@ def _planned_reloader() -> str:
     for frame in main_stack():
         place = frame.f_globals.get("__name__"), frame.f_code.co_name
         if place == ("flask.cli", "run_command"):
-            reloads = frame.f_locals.get("reload")
+            reloads = local_of(frame, "reload")
             if sys.modules["flask.helpers"].get_debug_flag() if reloads is None else reloads:
                 return _WERKZEUG
         elif place == ("django.core.management", "execute"):
-            argv = getattr(frame.f_locals.get("self"), "argv", [])
+            argv = getattr(local_of(frame, "self"), "argv", [])
             # argparse accepts abbreviations of --noreload.
             if "runserver" in argv[1:2] and not any(one.startswith("--nor") for one in argv):
                 return _DJANGO

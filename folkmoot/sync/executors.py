@@ -17,9 +17,9 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from traceback import walk_stack
 from typing import Any
 
+from folkmoot.runtime.stacks import local_of, thread_stack
 from folkmoot.runtime.system.clocks import monotonic
 
 THREADS, PROCESSES = "concurrent.futures.thread", "concurrent.futures.process"
@@ -111,8 +111,7 @@ def _queued_calls(thread: Any) -> Iterator[Future[Any] | threading.Thread]:
 
 
 def _running_calls(thread: Any) -> Iterator[Future[Any]]:
-    if (innermost := sys._current_frames().get(thread.ident)) is not None:
-        for frame, _ in walk_stack(innermost):
-            is_call = frame.f_code is sys.modules[THREADS]._WorkItem.run.__code__
-            if is_call and (item := frame.f_locals.get("self")) is not None:
-                yield item.future
+    for frame in thread_stack(thread.ident):
+        is_call = frame.f_code is sys.modules[THREADS]._WorkItem.run.__code__
+        if is_call and (item := local_of(frame, "self")) is not None:
+            yield item.future

@@ -25,6 +25,7 @@ from folkmoot.primitives.grants.drain import (
 from folkmoot.runtime import loggers, native, real_time
 from folkmoot.runtime.backend import gather_results
 from folkmoot.runtime.cancellation import shelter
+from folkmoot.runtime.stacks import thread_stack
 from folkmoot.sync.cluster import close_all, open_sessions, worker_pools
 from folkmoot.sync.runtime.host import is_own_thread
 from folkmoot.sync.runtime.log_thread import LOG_WITHIN_S
@@ -109,7 +110,7 @@ def _end_with_last_thread() -> None:
             return True
         # gevent removes the dummy threads of greenlets that have ended.
         is_greenlet = native.gevent_patches("threading")
-        has_frame = thread.ident in sys._current_frames()  # noqa: SLF001
+        has_frame = bool(thread_stack(thread.ident or 0))
         return thread is threading.main_thread() and (is_greenlet or has_frame)
 
     def wait_and_end() -> None:

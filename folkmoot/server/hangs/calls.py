@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from types import CodeType, FrameType
 
 from folkmoot.core.state.machine import Machine
+from folkmoot.runtime.stacks import local_of
 
 _CALLERS = ("folkmoot.core.state.", "folkmoot.core.replica.", "folkmoot.server.")
 _NOT_CALLERS = ("folkmoot.server.admin.", "folkmoot.server.node", "folkmoot.server.offline.")
@@ -101,17 +102,8 @@ class MachineCode:
 def _replays_finished_entry(frame: FrameType) -> bool:
     if frame.f_code.co_qualname != "Multiplexer.apply":
         return False
-    state = frame.f_locals.get("self")  # the frame may have ended since it was sampled
+    state = local_of(frame, "self")  # the frame may have ended since it was sampled
     return state is not None and state.entry in state.finished
-
-
-def stack_of(frame: FrameType | None) -> list[FrameType]:
-    """Return a frame and its callers, outermost first."""
-    stack = []
-    while frame is not None:
-        stack.append(frame)
-        frame = frame.f_back
-    return stack[::-1]
 
 
 def module_of(frame: FrameType) -> str:

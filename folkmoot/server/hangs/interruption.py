@@ -17,7 +17,8 @@ from collections.abc import Sequence
 from types import FrameType, TracebackType
 
 from folkmoot.core.state.machine_faults import MachineTimeout
-from folkmoot.server.hangs.calls import MachineCode, is_folkmoot, stack_of
+from folkmoot.runtime.stacks import stack_of
+from folkmoot.server.hangs.calls import MachineCode, is_folkmoot
 
 
 class Interrupted(BaseException):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import queue
-import sys
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
@@ -13,7 +11,8 @@ from typing import ClassVar, Self
 
 from folkmoot.core.state.machine import Machine
 from folkmoot.runtime import loggers, native
-from folkmoot.server.hangs.calls import MachineCall, MachineCode, stack_of
+from folkmoot.runtime.stacks import other_stacks
+from folkmoot.server.hangs.calls import MachineCall, MachineCode
 
 INTERVAL_S = 0.5
 WARN_S = 3.0
@@ -56,7 +55,7 @@ class HangWatch:
     def check(self, passed_s: float) -> None:
         """Take a sample, and add `passed_s` to the calls that were also in the previous one."""
         previous, self._calls = self._calls, {}
-        for stack in _all_stacks():
+        for stack in other_stacks():
             if (call := self.code.find_call(stack)) is not None:
                 if call.frame in previous:
                     call = previous[call.frame]
@@ -85,18 +84,3 @@ def logging_hangs(
     with HangWatch(warn) as watch:
         watch.code.add(machines)
         yield
-
-
-def _all_stacks() -> list[list[FrameType]]:
-    # Python 3.11 can collect garbage while it creates frame objects, and a finalizer that runs
-    # then can deadlock on the interpreter's list of threads.
-    must_pause = sys.version_info < (3, 12) and gc.isenabled()
-    if must_pause:
-        gc.disable()
-    try:
-        frames = sys._current_frames()  # noqa: SLF001
-        del frames[native.get_ident()]  # this frame would form a cycle with its own variable
-        return [stack_of(frame) for frame in frames.values()]
-    finally:
-        if must_pause:
-            gc.enable()

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from folkmoot.runtime.reloader import main_stack
+from folkmoot.runtime.stacks import local_of
 
 
 def is_server_master() -> bool:
@@ -21,7 +22,7 @@ def is_server_master() -> bool:
         if frame.f_globals.get("__name__") == "gunicorn.arbiter":
             # A forked worker inherits this stack, so compare process IDs. The arbiter has no `pid`
             # yet while it preloads the application.
-            master = getattr(frame.f_locals.get("self"), "pid", None)
+            master = getattr(local_of(frame, "self"), "pid", None)
             return master in (None, os.getpid()) or frame.f_code.co_name == "reexec"
     return False
 

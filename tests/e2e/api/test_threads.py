@@ -147,20 +147,15 @@ def test_a_thread_that_a_signal_has_left_behind_loses_no_job(
     jobs.put("film")
     text = f"""
         import signal, threading, time
+        from folkmoot.runtime.stacks import thread_stack
         jobs, main = cluster.queue({jobs.name!r}), threading.main_thread().ident
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
         def signal_main():
-            while not any(f.f_code.co_name == "_shutdown" for f in frames(main)):
+            while not any(f.f_code.co_name == "_shutdown" for f in thread_stack(main)):
                 time.sleep(0.01)
             time.sleep(0.1)
             signal.pthread_kill(main, signal.SIGTERM)
-
-        def frames(ident):
-            frame = sys._current_frames()[ident]
-            while frame:
-                yield frame
-                frame = frame.f_back
 
         def work():
             {work}

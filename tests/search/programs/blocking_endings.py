@@ -16,6 +16,7 @@ from functools import partial
 import attrs
 
 import folkmoot
+from folkmoot.runtime.stacks import other_stacks
 
 LEVELS = "123"
 FORMS = (
@@ -271,7 +272,7 @@ class Ending:
                 tasks.create_task(hold(election.name, election.lead(timeout=2 * PROMPT_S)))
 
     def report_delay(self):
-        nests = [_nest(frame) for frame in sys._current_frames().values()]
+        nests = [_nest(stack[-1]) for stack in other_stacks()]
         self.demand(False, f"the ending hangs: {[one for one in nests if 'nest' in one]}")
 
     def perform(self):
