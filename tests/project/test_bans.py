@@ -33,19 +33,24 @@ def banned(*arguments: str, source: str = "") -> list[Any]:
         "from ssl import SSLContext",
         "import ssl as other; mode = other.CERT_NONE",
         "from anyio.streams.tls import TLSStream",
+        "import sys; sys._current_frames()",
     ],
 )
 def test_the_ban_bites(source: str) -> None:
     assert banned("--stdin-filename=folkmoot/transport/new.py", source=source)
 
 
-def test_the_package_has_two_exceptions_besides_clocks() -> None:
+def test_the_package_has_three_exceptions_besides_clocks() -> None:
     found = {
         (Path(one["filename"]).name, one["message"].split("`")[1])
         for one in banned("--ignore-noqa", "folkmoot")
         if "wall clock" not in one["message"]
     }
-    assert found == {("credentials.py", "ssl.SSLContext"), ("yaml.py", "yaml")}
+    assert found == {
+        ("credentials.py", "ssl.SSLContext"),
+        ("stacks.py", "sys._current_frames"),
+        ("yaml.py", "yaml"),
+    }
 
 
 def test_the_audit_covers_what_users_install() -> None:
