@@ -1,5 +1,5 @@
 # The public names. `__init__.py` reads this list, and imports each name on first use.
-# ruff: noqa: TID252 - lazy_loader accepts only relative imports
+# ruff: noqa: TID252 - lazy_loader takes module names relative to the package
 
 from .api.cluster import Cluster as Cluster
 from .api.cluster import ResourceInfo as ResourceInfo

@@ -16,6 +16,7 @@ input for that task and set its `Wakeup`. The caller of an operation waits for t
     native      operating system threads and locks under gevent
     stacks      the frames of running threads
     reloader    detects the parent process of a development server's reloader
+    lazy_names  imports a package's public names on first use
 
 May import only `core`. Pure code must not import this package.
 """

@@ -1,8 +1,9 @@
 """Lets PyInstaller find the modules that `folkmoot` imports on first use."""
 
 import os
-import re
 from pathlib import Path
+
+from folkmoot.runtime.lazy_names import STUB, listed_names
 
 
 def hook_directories() -> list[str]:
@@ -13,6 +14,5 @@ def hook_directories() -> list[str]:
 def bundled(package: str) -> tuple[list[tuple[str, str]], list[str]]:
     """Return a hook's `datas` and `hiddenimports`: a package's stub, and the modules in it."""
     folder = package.replace(".", "/")
-    stub = Path(__file__).parents[3] / folder / "__init__.pyi"
-    modules = re.findall(r"from (\S+) import", stub.read_text("utf-8"))
-    return [(str(stub), folder)], [package + module for module in modules]
+    stub = Path(__file__).parents[3] / folder / STUB
+    return [(str(stub), folder)], [f"{package}.{module}" for module in listed_names(package)]

@@ -1,11 +1,14 @@
 """Public classes carry their public module, and tools that rely on `__module__` still work."""
 
 import inspect
+import os
 import pickle  # noqa: TID251 - pickles name a class by its module
 import runpy
 import traceback
 import typing
+import zipfile
 from importlib.util import find_spec
+from pathlib import Path
 
 import attrs
 import pytest
@@ -56,6 +59,30 @@ def test_pyinstaller_bundles_what_is_imported_on_first_use(function):
     assert hook["datas"] == [(f"{package.__file__}i", package.__name__.replace(".", "/"))]
     assert function.__module__ in hook["hiddenimports"]
     assert all(map(find_spec, hook["hiddenimports"]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("url", ["memory://", "./data"])
+def test_the_package_works_from_a_zip_file(url, tmp_path):
+    package = Path(folkmoot.__file__).parent
+    with zipfile.ZipFile(tmp_path / "packages.zip", "w") as archive:
+        for path in package.rglob("*.py*"):
+            if path.parent.name != "__pycache__":
+                archive.write(path, path.relative_to(package.parent))
+    script = (
+        "import sys; sys.path.insert(0, 'packages.zip'); import folkmoot.sync, folkmoot.testing\n"
+        f"with folkmoot.sync.open({url!r}) as cluster: print(cluster.counter('runs').add(1))\n"
+        "print(folkmoot.testing.Simulation.__name__, type(folkmoot.__loader__).__name__)"
+    )
+    result = run_python("-c", script, cwd=tmp_path)
+    assert (result.stdout, result.stderr) == ("1\nSimulation zipimporter\n", "")
+
+
+@pytest.mark.slow
+def test_the_package_works_when_lazy_loader_is_told_to_import_eagerly():
+    script = "import folkmoot.testing; print(folkmoot.Lock, folkmoot.testing.Simulation)"
+    result = run_python("-c", script, env=os.environ | {"EAGER_IMPORT": "1"})
+    assert result.stdout == "<class 'folkmoot.Lock'> <class 'folkmoot.testing.Simulation'>\n"
 
 
 def test_a_traceback_shows_the_public_name():
