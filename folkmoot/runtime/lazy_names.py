@@ -17,8 +17,12 @@ def listed_names(package: str) -> dict[str, list[str]]:
 
     Unlike `lazy_loader.attach_stub`, this can read a package that is in a ZIP file.
     """
+    try:
+        stub = pkgutil.get_data(package, STUB)
+    except OSError as error:
+        raise ImportError(f"cannot read {STUB} of {package}: bundle it with the package") from error
     names: dict[str, list[str]] = {}
-    for statement in ast.parse(pkgutil.get_data(package, STUB) or b"").body:
+    for statement in ast.parse(stub or b"").body:
         if isinstance(statement, ast.ImportFrom) and statement.module:
             names.setdefault(statement.module, []).extend(one.name for one in statement.names)
     return names

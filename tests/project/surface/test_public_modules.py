@@ -61,14 +61,27 @@ def test_pyinstaller_bundles_what_is_imported_on_first_use(function):
     assert all(map(find_spec, hook["hiddenimports"]))
 
 
+def zip_package(folder, *patterns):
+    package = Path(folkmoot.__file__).parent
+    with zipfile.ZipFile(folder / "packages.zip", "w") as archive:
+        for pattern in patterns:
+            for path in package.rglob(pattern):
+                archive.write(path, path.relative_to(package.parent))
+
+
+@pytest.mark.slow
+def test_a_bundle_without_the_stub_is_told_to_include_it(tmp_path):
+    zip_package(tmp_path, "*.py")
+    script = "import sys; sys.path.insert(0, 'packages.zip'); import folkmoot"
+    assert run_python("-c", script, cwd=tmp_path).stderr.endswith(
+        "ImportError: cannot read __init__.pyi of folkmoot: bundle it with the package\n"
+    )
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("url", ["memory://", "./data"])
 def test_the_package_works_from_a_zip_file(url, tmp_path):
-    package = Path(folkmoot.__file__).parent
-    with zipfile.ZipFile(tmp_path / "packages.zip", "w") as archive:
-        for path in package.rglob("*.py*"):
-            if path.parent.name != "__pycache__":
-                archive.write(path, path.relative_to(package.parent))
+    zip_package(tmp_path, "*.py", "*.pyi")
     script = (
         "import sys; sys.path.insert(0, 'packages.zip'); import folkmoot.sync, folkmoot.testing\n"
         f"with folkmoot.sync.open({url!r}) as cluster: print(cluster.counter('runs').add(1))\n"
