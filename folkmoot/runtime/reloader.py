@@ -13,7 +13,7 @@ import sys
 import threading
 from types import FrameType
 
-from folkmoot.runtime.stacks import local_of, stack_of, thread_stack
+from folkmoot.runtime.stacks import local_of, own_stack, thread_stack
 
 POLL_S = 0.5
 """How often running work calls `is_reloading`. The check at its start is not enough, because
@@ -43,10 +43,13 @@ def _is_parent_of(reloader: str) -> bool:
 
 
 def main_stack() -> list[FrameType]:
-    """Return the frames of the main thread, innermost first. Under gevent, the caller's."""
+    """Return the frames of the main thread, innermost first.
+
+    A greenlet gets its own frames, followed by those of its thread's main greenlet.
+    """
     ident = threading.main_thread().ident or 0
     main = [] if ident == threading.get_ident() else thread_stack(ident)
-    return (main or stack_of(sys._getframe(1)))[::-1]  # noqa: SLF001 - documented, despite its name
+    return (main or own_stack())[::-1]
 
 
 def _running_reloader() -> str:

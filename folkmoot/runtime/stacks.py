@@ -70,6 +70,17 @@ def stack_of(frame: FrameType | None) -> list[FrameType]:
     return stack[::-1]
 
 
+def own_stack() -> list[FrameType]:
+    """Return the caller's frames, outermost first, after those of its thread's main greenlet."""
+    suspended = None
+    if (greenlet := sys.modules.get("greenlet")) is not None:
+        main = greenlet.getcurrent()
+        while main.parent is not None:
+            main = main.parent
+        suspended = main.gr_frame  # None if it is the caller
+    return stack_of(suspended) + stack_of(sys._getframe(1))  # noqa: SLF001 - documented
+
+
 def thread_stack(ident: int) -> list[FrameType]:
     """Return a thread's frames, outermost first, or none if there is no such thread."""
     with _collector.paused():

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from folkmoot.runtime.native import gevent_patches
 from folkmoot.runtime.reloader import main_stack
 from folkmoot.runtime.stacks import local_of
 
@@ -14,8 +15,19 @@ from folkmoot.runtime.stacks import local_of
 def is_server_master() -> bool:
     """Whether this is the master of gunicorn or uWSGI, which forks the workers."""
     uwsgi: Any = sys.modules.get("uwsgi")
-    if hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0:
-        return True
+    return (hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0) or _is_gunicorn_master()
+
+
+def is_master_without_greenlets() -> bool:
+    """Whether this is a master whose threads are greenlets that never run.
+
+    Since version 24, gunicorn's master waits in a way that gevent does not patch.
+    """
+    version = getattr(sys.modules.get("gunicorn"), "version_info", ())
+    return version >= (24,) and gevent_patches("threading") and _is_gunicorn_master()
+
+
+def _is_gunicorn_master() -> bool:
     if "gunicorn.arbiter" not in sys.modules:
         return False
     for frame in main_stack():
