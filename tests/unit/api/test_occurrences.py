@@ -68,6 +68,15 @@ def test_invalid_schedule_options_raise_usage_error(options: dict[str, Any], mes
         folkmoot.open("memory://").schedule("s", **options)
 
 
+@pytest.mark.parametrize("term", ["{}", "*/{}", "1-{}", "sat-sun/{}", "1#{}"])
+@pytest.mark.parametrize("field", range(6))
+def test_a_number_that_is_too_long_for_int_is_refused(field, term):
+    fields = ["*"] * 6
+    fields[field] = term.format("1" * 5000)
+    with pytest.raises(folkmoot.UsageError, match="is not a cron expression"):
+        Cron(" ".join(fields))
+
+
 async def test_a_schedule_that_is_not_told_when_can_only_be_described() -> None:
     async with folkmoot.open("memory://") as cluster:
         schedule = cluster.schedule("s")
