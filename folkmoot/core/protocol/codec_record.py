@@ -12,8 +12,6 @@ from typing import NamedTuple
 
 from folkmoot.core.errors import BadCommand, CommandError, RemoteProtocolError
 
-CODEC_LEVEL = 3
-"""The feature level that adds the record."""
 CODEC_KEY = "folkmoot.codec"
 """The configuration key of a `CodecClaim`. It also names the change event and a WELCOME flag."""
 DEFAULT_CODEC = "msgpack"

@@ -13,8 +13,6 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-IDEMPOTENCY_LEVEL = 9
-"""The feature level that introduced idempotency keys."""
 ONCE = "folkmoot_once"
 """The name of the marker command."""
 KEY_BYTES = 16

@@ -16,14 +16,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any
 
 from folkmoot.core.errors import BadCommand, ConfigError
-from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract.signature import Count
 from folkmoot.core.state.machine import (
     Context,
     Machine,
     QueryContext,
     command,
-    needs_level,
     operates,
     query,
 )
@@ -63,7 +61,6 @@ class ConfigurableMachine(Machine):
 
     @command
     @operates
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_reset_settings(self, context: Context) -> dict[str, int]:
         """Return to the settings that the arguments ask for, and return them."""
         context.accept()

@@ -22,9 +22,9 @@ name, so a client can undo a `join` whose response it never received.
 from __future__ import annotations
 
 from folkmoot.core.errors import ConditionFailed
-from folkmoot.core.protocol.lifetime import SILENCE_LEVEL, SILENCED
+from folkmoot.core.protocol.lifetime import SILENCED
 from folkmoot.core.state.contract.signature import Key, Value
-from folkmoot.core.state.machine import Context, command, frees, needs_level
+from folkmoot.core.state.machine import Context, command, frees
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import ANY, MINE, MapMachine
 
@@ -78,7 +78,6 @@ class GroupMachine(MapMachine):
 
     @command
     @frees
-    @needs_level(SILENCE_LEVEL)
     def folkmoot_leave_if_silent(self, context: Context) -> None:
         """Have the calling session's members removed once it has been silent for its timeout.
 

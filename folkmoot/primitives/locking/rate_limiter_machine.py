@@ -44,10 +44,9 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 import attrs
 
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExceeded
-from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract import signature
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Size
-from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.locking._meters import SCALE, Bucket, Meters, Moment, Window
 from folkmoot.primitives.locking._permit_queue import PermitQueue
@@ -64,7 +63,6 @@ _FREE, _METERS = "free", "meters"
 LONGEST = 1 << 58
 """The longest possible wait in microseconds, about 9,000 years."""
 RETURNED_MAX = 1000
-QUEUE_LEVEL = 6
 QUEUED_MAX = 100_000
 """The most waiters of one limiter. Further callers receive the expected wait, and retry."""
 SERVED_MAX = 1000
@@ -106,9 +104,6 @@ class RateLimiterMachine(ConfigurableMachine):
         "window_ms": Period,
         "calendar": Annotated[str, Size(128, 1)],
     }
-    folkmoot_setting_levels: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("window_ms", "calendar"), ARGUMENTS_LEVEL
-    )
     folkmoot_limited = frozenset(
         {"acquire", "enqueue", "folkmoot_acquire", "folkmoot_enqueue", "folkmoot_refund"}
     )
@@ -153,7 +148,6 @@ class RateLimiterMachine(ConfigurableMachine):
         return wait_ms, self._next
 
     @command
-    @needs_level(QUEUE_LEVEL)
     def enqueue(
         self, context: Context, request: Request, count: Count, most_ms: Milliseconds | None
     ) -> tuple[int, ...] | int:
@@ -177,7 +171,6 @@ class RateLimiterMachine(ConfigurableMachine):
         return (context.time,)
 
     @command
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_acquire(
         self, context: Context, count: Amount, boundaries: Boundaries
     ) -> tuple[int, int, int, int]:
@@ -209,7 +202,6 @@ class RateLimiterMachine(ConfigurableMachine):
             raise NoPermits("too few permits", [wait_ms, *self._status(context, boundaries)])
 
     @command
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_enqueue(
         self, context: Context, request: Request, count: Count, most_ms: Milliseconds | None
     ) -> tuple[tuple[int, ...] | int, int, int, int]:
@@ -221,7 +213,6 @@ class RateLimiterMachine(ConfigurableMachine):
 
     @command
     @frees
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_refund(self, context: Context, count: Amount, receipt: int) -> None:
         """Return permits, unless their window is over or they have accrued again since."""
         context.accept()
@@ -235,7 +226,6 @@ class RateLimiterMachine(ConfigurableMachine):
 
     @command
     @frees
-    @needs_level(QUEUE_LEVEL)
     def withdraw(self, context: Context, request: int) -> tuple[int, bool]:
         """Remove a request if it is queued. Return (log time, whether it was queued).
 

@@ -13,7 +13,6 @@ and in Unix time alike.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Annotated, Protocol, cast
 
 from folkmoot.core.state.contract.signature import DURATION_MAX_MS, Between
@@ -48,11 +47,3 @@ def wall_now(context: QueryContext) -> int:
 def as_argument(context: QueryContext, deadline: int) -> int:
     """Return the `ttl` argument that would set this deadline now."""
     return EPOCH - (deadline - WALL) if deadline >= WALL else max(deadline - context.time, 1)
-
-
-def level_for_ttl(position: int) -> Callable[..., int]:
-    """Return the `needs_level` function of a command whose `ttl` argument is at `position`.
-
-    The command needs feature level 3 if `ttl` holds a Unix time, and level 1 otherwise.
-    """
-    return lambda *args: 3 if args[position:] and args[position] <= EPOCH else 1

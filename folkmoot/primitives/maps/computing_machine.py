@@ -19,9 +19,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any
 
-from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract.signature import Key, Request, Size, Value
-from folkmoot.core.state.machine import Context, command, frees, needs_level
+from folkmoot.core.state.machine import Context, command, frees
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.maps._expiry import TimeToLive
 from folkmoot.primitives.maps.history_machine import HistoryMachine
@@ -81,7 +80,6 @@ class ComputingMachine(HistoryMachine):
         cls.has_record = cls.remainder is not ComputingMachine.remainder
 
     @command
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_compute(
         self, context: Context, request: Request, key: Key
     ) -> tuple[bool, int] | None:
@@ -99,7 +97,6 @@ class ComputingMachine(HistoryMachine):
         return (True, context.index) if len(callers.by_key[key]) == 1 else None
 
     @command
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_store(
         self, context: Context, request: Request, key: Key, value: Value, ttl: TimeToLive
     ) -> int | None:
@@ -114,7 +111,6 @@ class ComputingMachine(HistoryMachine):
 
     @command
     @frees
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_stop_waiting(self, context: Context, request: int) -> bool:
         """Remove a request that waits for another caller's value. Return whether there was one."""
         callers, caller = self._folkmoot_computing, (context.session, request)
@@ -126,7 +122,6 @@ class ComputingMachine(HistoryMachine):
 
     @command
     @frees
-    @needs_level(ARGUMENTS_LEVEL)
     def folkmoot_end_computing(
         self, context: Context, request: int, failure: Annotated[str, Size(FAILURE_BYTES_MAX)] = ""
     ) -> None:

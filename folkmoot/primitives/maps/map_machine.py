@@ -52,7 +52,6 @@ from itertools import islice, repeat, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
-from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX
 from folkmoot.core.protocol.snapshot_data import DeferredSupersessions
 from folkmoot.core.state.contract.signature import (
     INDEX_MAX,
@@ -72,7 +71,6 @@ from folkmoot.core.state.machine import (
     frees,
     is_built_in,
     needs,
-    needs_level,
     query,
 )
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded, unordered_items
@@ -81,7 +79,6 @@ from folkmoot.primitives.maps._expiry import (
     EPOCH,
     TimeToLive,
     as_argument,
-    level_for_ttl,
     wall_deadline,
     wall_now,
 )
@@ -163,12 +160,6 @@ class MapState(TypedDict):
 def _item_count(values: Many, ttl: int = FOREVER) -> int:
     """Return how many values and expiries a `set_many` writes. Compaction tracks each."""
     return len(values) * (1 if KEEP <= ttl <= FOREVER else 2)
-
-
-def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
-    if ttl <= EPOCH:
-        return 3
-    return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
 
 
 def _until(context: Context) -> tuple[int, ...]:
@@ -311,7 +302,6 @@ class MapMachine(ComputingMachine):
         return [args[0]] if is_of_one else None
 
     @command
-    @needs_level(level_for_ttl(2))
     def set(
         self,
         context: Context,
@@ -347,7 +337,6 @@ class MapMachine(ComputingMachine):
         return context.index
 
     @command
-    @needs_level(level_for_ttl(2))
     def get_and_set(
         self, context: Context, key: Key, value: Value, ttl: TimeToLive = FOREVER
     ) -> tuple[int, bytes | None]:
@@ -358,7 +347,6 @@ class MapMachine(ComputingMachine):
         return self.set(context, key, value, ttl), before
 
     @command
-    @needs_level(level_for_ttl(2))
     def create(
         self,
         context: Context,
@@ -373,7 +361,6 @@ class MapMachine(ComputingMachine):
         return self.set(context, key, value, ttl, ANY, owner)
 
     @command
-    @needs_level(level_for_ttl(2))
     def replace(
         self,
         context: Context,
@@ -399,7 +386,6 @@ class MapMachine(ComputingMachine):
         return revision
 
     @command
-    @needs_level(_level_for_many)
     def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:
         """Set several keys, in order. Returns the revision that they share."""
         count = len(values)
@@ -442,7 +428,6 @@ class MapMachine(ComputingMachine):
         context.accept()
 
     @command
-    @needs_level(lambda key, ttl=FOREVER: 3 if ttl < FOREVER else 1)
     def touch(self, context: Context, key: Key, ttl: TimeToLive = FOREVER) -> int | None:
         """Replace or remove a key's expiry. Returns the revision, or None if the key is absent."""
         if ttl == KEEP:
@@ -456,7 +441,6 @@ class MapMachine(ComputingMachine):
         return context.index
 
     @command
-    @needs_level(level_for_ttl(1))
     def folkmoot_touch_if(
         self,
         context: Context,

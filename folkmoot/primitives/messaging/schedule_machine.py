@@ -36,20 +36,17 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConditionFailed
-from folkmoot.core.protocol.lifetime import SILENCE_LEVEL
 from folkmoot.core.state.contract.signature import Index, Milliseconds, Request
 from folkmoot.core.state.machine import (
     Context,
     QueryContext,
     command,
     frees,
-    needs_level,
     operates,
     query,
 )
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, Label
 from folkmoot.primitives.base.grant_queue import Claim
-from folkmoot.primitives.messaging.queue_machine import CONTROLS_LEVEL
 
 REQUESTED = "requested"
 Enrolment = tuple[int | None, int, bool, int]
@@ -120,7 +117,6 @@ class ScheduleMachine(HeldMachine):
         return self._fire(context, request, due_ms, waits=waits, ttl_ms=0)
 
     @command
-    @needs_level(SILENCE_LEVEL)
     def folkmoot_fire(
         self, context: Context, request: Request, due_ms: Index, waits: bool, ttl_ms: Milliseconds
     ) -> int:
@@ -162,7 +158,6 @@ class ScheduleMachine(HeldMachine):
             raise ConditionFailed("this occurrence falls into a pause", passed_ms)
 
     @command
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_enrol(self, context: Context, timing: Index, now_ms: Index) -> Enrolment:
         """Record that the calling session runs the job, with the timing that has this checksum."""
         context.accept()
@@ -180,7 +175,6 @@ class ScheduleMachine(HeldMachine):
         return None if is_unrecorded else since_ms, self._fired_ms, controls.is_requested, rival
 
     @command
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_request(self, context: Context) -> bool:
         """Request a run outside the timing. Return False if a requested run has yet to begin."""
         context.accept()
@@ -192,7 +186,6 @@ class ScheduleMachine(HeldMachine):
         return True
 
     @command
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_fire_requested(
         self, context: Context, request: Request, ttl_ms: Milliseconds
     ) -> int:
@@ -208,7 +201,6 @@ class ScheduleMachine(HeldMachine):
 
     @command
     @frees
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_begin(
         self, context: Context, token: int, due_ms: Index, now_ms: Index, is_requested: bool
     ) -> None:
@@ -224,7 +216,6 @@ class ScheduleMachine(HeldMachine):
 
     @command
     @frees
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_fail(self, context: Context, token: int, error: Label) -> None:
         """Release the grant, and record that its run has failed."""
         claim = self._held(context, token)
@@ -248,7 +239,6 @@ class ScheduleMachine(HeldMachine):
 
     @command
     @operates
-    @needs_level(CONTROLS_LEVEL)
     def folkmoot_pause(self, context: Context, is_paused: bool, now_ms: Index) -> bool:
         """Stop or resume the occurrences. Return whether that changed anything."""
         context.accept()

@@ -108,13 +108,6 @@ BUGS = {
         attrs.evolve(LOCKS, clients=1, session_timeout_s=30),
         TAIL,
     ),
-    "the feature level is ignored": (
-        T._changes_only_locks,
-        "TAIL_LEVEL",
-        "0",
-        attrs.evolve(LOCKS, duration_s=0.2),
-        TAIL,
-    ),
     "the applied record includes the tail": (AppliedLog._record, "min(", "max(", KILLS, TAIL),
     "the tail has no size limit": (T._fits, "TAIL_ENTRIES_MAX", "1e9", CUTS, REUSED),
     "no indexes are skipped": (

@@ -3,7 +3,6 @@
 import pytest
 
 from folkmoot.core.errors import LimitExceeded
-from folkmoot.core.protocol.idempotency import IDEMPOTENCY_LEVEL
 from folkmoot.core.state import idempotency_keys
 from folkmoot.core.state.idempotency_keys import IdempotencyKeys
 from tests.support.state.leases import new_log
@@ -27,7 +26,7 @@ def test_a_key_survives_a_snapshot_and_is_never_dropped_early():
 
 
 def test_a_shared_lease_is_found_after_a_snapshot_until_it_expires():
-    log = new_log(IDEMPOTENCY_LEVEL)
+    log = new_log(9)
     number = log.client().do(0, "folkmoot_share_lease", bytes(32), 1000, "")
     log.restart()
     assert log.client().do(0, "folkmoot_share_lease", bytes(32), 1000, "") == number
