@@ -132,7 +132,7 @@ class _MemberLink:
     node_id: NodeId = NodeId(0)
     met: Met | None = None
     receipt_at: float = math.inf
-    """The earliest time for the next RECEIPT. Infinite unless the member asked for receipts."""
+    """The earliest time for the next RECEIPT. Infinite until the member has sent HELLO."""
 
     @property
     def is_greeted(self) -> bool:
@@ -160,7 +160,7 @@ class _MemberLink:
         self.owner.wake()
 
     def on_bytes(self) -> None:
-        """Confirm arriving bytes with a RECEIPT, if the member wants receipts and one is due."""
+        """Confirm arriving bytes with a RECEIPT, if one is due."""
         now = self.owner.clock()
         if now >= self.receipt_at:
             self.receipt_at = now + RECEIPT_S

@@ -24,9 +24,7 @@ from random import Random
 from folkmoot.core.protocol.frame import encode_frame
 
 PING, RECEIPT = 96, 97
-"""Frame types for checking that a link works. They have no body, and are used only with members
-whose HELLO or WELCOME announces "receipts".
-"""
+"""Frame types for checking that a link works. They have no body."""
 PING_FRAME, RECEIPT_FRAME = encode_frame(PING, b""), encode_frame(RECEIPT, b"")
 
 PROBE_MIN_S = 0.5

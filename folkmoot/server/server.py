@@ -360,7 +360,7 @@ class Server:
         is_real = isinstance(self._files, DirectoryFiles) and self.clock is boot_clock
         self._downtime = Downtime(self.replica, self._files if is_real else None, self.clock())
         present, first = self.replica.raft.configuration, Bootstrap.decode(store.identity.bootstrap)
-        self._check_members(present)
+        self._check_configuration(present)
         # An outdated --join is harmless once the cluster has had other members.
         was_alone = present.is_alone(config.node_id) and present.last_id == config.node_id
         was_alone = was_alone and config.node_id in first.configuration.members
@@ -389,7 +389,7 @@ class Server:
             report_slow=self._log_slow,
         )
 
-    def _check_members(self, present: Configuration) -> None:
+    def _check_configuration(self, present: Configuration) -> None:
         """Refuse to open a cluster member's directory as an embedded node."""
         config = self.config
         others = sorted(present.members.keys() - {config.node_id})

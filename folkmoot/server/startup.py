@@ -53,6 +53,8 @@ class Environment:
     memory_gauge: Callable[[int], Callable[[], int | None]] | None = None
     """Creates `Replica.free_memory`, given `MemoryBudget.plenty_bytes`."""
     running_processes: Callable[[Iterable[bytes]], set[bytes] | None] | None = None
+    has_workers: Callable[[], bool] | None = None
+    """Tells whether an application of this release has the shared directory open."""
     begins_call_list: bool = False
     is_persistent: bool = False
     version: str = ""
@@ -89,6 +91,8 @@ def build_replica(
     replica.report.self_report = environment.self_report
     if environment.running_processes is not None:
         replica.processes.running = environment.running_processes
+    if environment.has_workers is not None:
+        replica.workers.are_present = environment.has_workers
     if environment.memory_gauge is not None:
         replica.free_memory = environment.memory_gauge(replica.space.memory.plenty_bytes)
     return replica

@@ -32,6 +32,7 @@ from folkmoot.shared.installation import Installation
 from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.lost_log import LostLogKeeper
 from folkmoot.shared.path_claim import check_not_replaced
+from folkmoot.shared.releases import check_no_old_workers
 from folkmoot.shared.termination import Termination
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
@@ -50,19 +51,22 @@ async def take_over(layout: Layout) -> None:
     """Take the STARTING and SERVING file locks, asking any running background server to exit.
 
     Raises DirectoryLocked if `folkmoot server` has the directory, if the locks are not free within
-    `TAKEOVER_TIMEOUT_S`, or if clients still use data that was moved or replaced.
+    `TAKEOVER_TIMEOUT_S`, or if clients still use data that was moved or replaced. Raises
+    ConfigError if the running server has clients that this release cannot serve.
     """
     with anyio.move_on_after(TAKEOVER_TIMEOUT_S) as waiting:
         while not layout.starting.try_acquire():  # noqa: ASYNC110 - another process
             await anyio.sleep(POLL_S)
         while not layout.serving.try_acquire():
-            layout.takeover.try_acquire()
             server = await query(layout)
             if server is not None and not server.background:
                 raise DirectoryLocked(
                     f"{layout.root} is held by `folkmoot server`, pid {server.pid}: stop that "
                     f"server, or connect to it with shared://{layout.root}"
                 )
+            if server is not None:
+                check_no_old_workers(layout, server.data_needs)
+            layout.takeover.try_acquire()
             await anyio.sleep(POLL_S)
     layout.takeover.release()
     if waiting.cancelled_caught:

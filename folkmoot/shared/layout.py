@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from functools import cached_property
 from typing import Protocol
 
 from folkmoot.runtime.data_layout import SHARED_DIR
@@ -42,6 +43,15 @@ class FileLock:
             if not is_locked:
                 self.release()
         return is_locked
+
+    def is_shared(self) -> bool:
+        """Whether another object or process holds the lock. Do not call this on a holder."""
+        try:
+            return os.path.exists(self.path) and not self.try_acquire()
+        except FileNotFoundError:
+            return False
+        finally:
+            self.release()
 
     def is_intact(self) -> bool:
         """Whether this object holds the lock, and the file is still at its path."""
@@ -118,6 +128,16 @@ class Layout:
         """Held by a server from before it opens the data until it exits."""
         self.takeover = ServerLock(f"{path}/TAKEOVER")
         """Held by a starting server to ask the background server to exit."""
+
+    @cached_property
+    def workers(self) -> FileLock:
+        """The lock that this feature level's clients share, except for commands that only read.
+
+        A background server raises the level only while it is held.
+        """
+        from folkmoot.core.protocol.levels import PROGRAM_LEVEL  # would delay a server's first lock
+
+        return FileLock(f"{self.path}/WORKERS-{PROGRAM_LEVEL}")
 
     def exists(self) -> bool:
         """Whether the directory has been shared before."""

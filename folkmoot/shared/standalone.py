@@ -29,18 +29,20 @@ from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.host import TAKEOVER_TIMEOUT_S, Host, take_over
 from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.path_claim import check_not_replaced
+from folkmoot.shared.releases import check_no_old_workers
 
 DEFAULT_PEER_PORT = 7410
 
 
 class _StandaloneServer(Server):
-    def _check_members(self, present: Configuration) -> None:
+    def _check_configuration(self, present: Configuration) -> None:
         """Also raise ConfigError if the cluster has other members and our peer address has changed.
 
         Otherwise, forgetting `--address` would move a member to the default loopback address.
         """
-        super()._check_members(present)
+        super()._check_configuration(present)
         config = self.config
+        check_no_old_workers(_layout_of(config), present.levels)
         known = present.members.get(config.node_id)
         is_unmoved = known is not None and known.peer_address == config.peer_address
         if not is_unmoved and present.members.keys() != {config.node_id}:
@@ -70,7 +72,7 @@ class StandaloneNode(Node):
         self._machine_names = machine_names or [
             f"{kind.__module__}:{kind.__name__}" for kind in machines
         ]
-        self._layout = Layout(str(Path(config.data_dir or "").absolute()))
+        self._layout = _layout_of(config)
         self._info = attrs.evolve(ServerInfo.of(machines, config.storage.keyring), background=False)
 
     async def __aenter__(self) -> Self:
@@ -132,6 +134,10 @@ class StandaloneNode(Node):
             loggers.server.warning("serving TCP only, not shared://: %s", error)
             return False
         return True
+
+
+def _layout_of(config: NodeConfig) -> Layout:
+    return Layout(str(Path(config.data_dir or "").absolute()))
 
 
 def with_default_addresses(config: NodeConfig) -> NodeConfig:

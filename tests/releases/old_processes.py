@@ -1,13 +1,16 @@
 """Run the clients and servers of earlier releases, taken from Git history."""
 
+import json
 import os
 import signal
 import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
+from unittest import mock
 
 import anyio
 import pytest
+from anyio.streams.buffered import BufferedByteReceiveStream
 
 import folkmoot
 from folkmoot.cli.common.members import ask_member, look
@@ -94,3 +97,88 @@ async def restart(server):
     server.signal(signal.SIGTERM)
     assert await anyio.to_thread.run_sync(server.process.wait, 30) == 0
     server.start()
+
+
+WORKER = """
+import sys, folkmoot.sync
+with folkmoot.sync.open(sys.argv[1]) as cluster:
+    for _ in sys.stdin:
+        print(cluster.counter("calls").add(timeout=30), flush=True)
+"""
+
+
+class Release:
+    """Runs programs on one release."""
+
+    def __init__(self, path, directory):
+        self.environment = {**os.environ, "PYTHONPATH": f"{path}{os.pathsep}{HERE}"}
+        self.directory = directory
+
+    async def run(self, line, *, fails=False):
+        done = await anyio.run_process(
+            [sys.executable, "-P", "-m", "folkmoot", *line.split()],
+            env=self.environment,
+            cwd=self.directory,
+            stdin=subprocess.DEVNULL,
+            check=False,
+        )
+        assert bool(done.returncode) == fails, done.stderr.decode()
+        return (done.stderr if fails else done.stdout).decode()
+
+    @asynccontextmanager
+    async def deployed(self, url, part):
+        command = [sys.executable, HERE / "deployed_app.py", url, self.directory / "ledger", part]
+        async with running(command, self.environment) as app:
+            assert await app.stdout.receive(5) == b"ready"
+            yield
+            await app.stdin.aclose()
+            await app.wait()
+
+    @asynccontextmanager
+    async def load(self, url):
+        """Yield a function that waits for progress. The load fails if it loses anything."""
+        async with running(old_client("load", url), self.environment) as client:
+            output = BufferedByteReceiveStream(client.stdout)
+
+            async def advance():
+                await client.stdin.send(b"\n")
+                assert await output.receive_until(b"\n", 1000) == b"advanced"
+
+            await advance()
+            yield advance
+            await advance()
+            await client.stdin.aclose()
+            counts = json.loads(await output.receive_until(b"\n", 1000))
+        async with folkmoot.open(url) as cluster:
+            assert await cluster.map("fenced").size() == counts["lock"]
+
+    @asynccontextmanager
+    async def worker(self, url):
+        """Yield a function that makes the worker increment a counter, and returns the count."""
+        async with running([sys.executable, "-Pc", WORKER, url], self.environment) as process:
+            output = BufferedByteReceiveStream(process.stdout)
+
+            async def call():
+                await process.stdin.send(b"\n")
+                return int(await output.receive_until(b"\n", 100))
+
+            call.process = process
+            await call()
+            yield call
+            await process.stdin.aclose()
+            await process.wait()
+
+    async def install_on(self, server, servers):
+        with mock.patch.dict(os.environ, self.environment):
+            await restart(server)
+        await wait_caught_up(servers)
+
+
+@pytest.fixture
+def old(old_environment, tmp_path):
+    return Release(old_environment["PYTHONPATH"], tmp_path)
+
+
+@pytest.fixture
+def new(tmp_path):
+    return Release(ROOT, tmp_path)

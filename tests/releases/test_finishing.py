@@ -10,7 +10,7 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.local.ports import free_ports
-from folkmoot.core.protocol.levels import PROGRAM_LEVEL
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, SERVING_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.state.machine import needs_level
@@ -22,7 +22,7 @@ from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
 
-OLD = 4
+OLD = SERVING_LEVEL
 
 
 class Notes(folkmoot.Machine):
@@ -129,7 +129,7 @@ async def test_the_level_rises_by_itself_and_each_member_logs_it_once(tmp_path, 
             assert (await finish(replica)).returncode == 0
     assert [one.levelname for one in ways_back(caplog)] == ["WARNING"] * count
     for number in range(1, count + 1):
-        command = rf"from 4 to {PROGRAM_LEVEL}.* --data \S+/{number} --before \d+ --machine "
+        command = rf"from {OLD} to {PROGRAM_LEVEL}.* --data \S+/{number} --before \d+ --machine "
         assert re.search(command, caplog.text)
 
 
@@ -150,12 +150,9 @@ async def test_a_call_is_resent_while_the_leader_raises_the_level(tmp_path, monk
 async def test_the_level_waits_for_every_member(tmp_path, third, why):
     store = await old_store(tmp_path, 3)
     async with store.served("new", "new", *third) as (cluster, replica):
-        with pytest.raises(folkmoot.BadCommand, match="member 3"):
+        refusal = f"needs feature level {PROGRAM_LEVEL}, but member 3.*{why}|member 3 .*{why}"
+        with pytest.raises(folkmoot.BadCommand, match=refusal):
             await cluster.resource(NewNotes, "n").command("fancy", 0)
-        with pytest.raises(
-            folkmoot.BadCommand, match=f"needs feature level 5, but member 3.*{why}"
-        ):
-            await cluster.map("m", history=5).set("k", 1)
         done = await finish(replica, "--timeout", "1")
         assert done.returncode != 0
         assert re.search(f"because member 3.*{why}", done.stderr.decode())

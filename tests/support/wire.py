@@ -14,6 +14,7 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import LimitsConfig, Member
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.machine import Machine
 from folkmoot.server.node import Node
 from tests.support.nodes import Nodes
@@ -40,7 +41,7 @@ class Raw:
             "version": PROTOCOL_VERSION,
             "role": "client",
             "cluster": b"",
-            "node": 0,
+            "level": PROGRAM_LEVEL,
             "name": "raw",
         }
         fields.update(changes)

@@ -16,7 +16,7 @@ from folkmoot.core.protocol.link import Link, Receiver
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.runtime.system import endpoint, locks
 from folkmoot.shared import directory
-from folkmoot.shared.attachment import KEEPS_KEY, Attachment
+from folkmoot.shared.attachment import KEEPS_KEY, KEEPS_LEVEL, Attachment
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
 from folkmoot.transport.base import BaseTransport
@@ -40,15 +40,17 @@ def command_adds_data() -> bool:
     return is_adding and not context.params.get("dry_run")
 
 
-def protect_encryption() -> None:
-    """Keep the current task from encrypting a directory, or from changing its key.
+def protect_directory() -> None:
+    """Keep the current task from changing a directory's encryption or its feature level.
 
-    Commands that add data may do both, as an application does. So may `keyring status --wait`,
-    which would otherwise wait forever on a directory that no other process has open.
+    Commands that add data may do both, as an application does. `keyring status --wait` and
+    `upgrade finish` may each make the change that they wait for, which would otherwise never come
+    on a directory that no other process has open.
     """
-    context = click.get_current_context()
+    context, adds_data = click.get_current_context(), command_adds_data()
     awaits_key = context.command_path.endswith("keyring status") and context.params["wait"]
-    KEEPS_KEY.set(not (command_adds_data() or awaits_key))
+    KEEPS_KEY.set(not (adds_data or awaits_key))
+    KEEPS_LEVEL.set(not (adds_data or context.command_path.endswith("upgrade finish")))
 
 
 def check_exists(root: str) -> None:
@@ -63,7 +65,7 @@ async def keep_serving(root: str) -> None:
     context, key = click.get_current_context(), _key(root)
     if key not in context.meta:
         check_exists(root)
-        protect_encryption()
+        protect_directory()
         attachment = context.meta[key] = Attachment(root)
         context.call_on_close(lambda: anyio.run(attachment.detach))
     with anyio.CancelScope() as waiting:

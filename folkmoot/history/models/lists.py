@@ -58,8 +58,8 @@ def sequence(resource: Resource) -> Iterator[Part]:
         part.add(call, _step, call.name, call.args, call.output)
     for call in resource.effective("slice"):
         start, (found, length) = call.args[0], call.output
-        if start < 0:  # the result is one value or, from a server of release 0.9, all
-            start = max(0, min(length + start, length - len(found)))
+        if start < 0:
+            start = max(0, length + start)
         part.add(call, _see, start, found, length)
     for call in resource.effective("clear", DELETED):
         part.add(call, becomes, ())

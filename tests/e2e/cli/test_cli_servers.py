@@ -23,6 +23,7 @@ import folkmoot
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import free_ports, plan, write_layout
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.transport.refusal_log import LINES_MAX
 from tests.support.cli.program import PROGRAM, run
 from tests.support.polling import wait_until
@@ -276,7 +277,7 @@ def knock(config: Path, role: str) -> None:
     (member,) = tomllib.loads(config.read_text())["members"]
     host, _, port = member["peer_address"].rpartition(":")
     with socket.create_connection((host, int(port)), timeout=10) as stranger:
-        stranger.sendall(encode(FrameType.HELLO, PROTOCOL_VERSION, role, b"", 0, ""))
+        stranger.sendall(encode(FrameType.HELLO, PROTOCOL_VERSION, role, b"", PROGRAM_LEVEL, ""))
         assert stranger.recv(100)
 
 

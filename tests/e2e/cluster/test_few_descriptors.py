@@ -12,6 +12,7 @@ import anyio
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests.support.cli.program import PROGRAM
 from tests.support.polling import wait_until
 
@@ -48,7 +49,7 @@ async def write_among_idle_clients(port: int, idle: contextlib.ExitStack) -> Non
         await values.set("first", b"")
         connections_max = (await cluster.status())["connections_max"]
         assert 40 < connections_max < 100, "the server has raised its limit, and keeps some"
-        hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "idle")
+        hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "idle")
         for _ in range(120):
             one = idle.enter_context(socket.create_connection(("127.0.0.1", port), 5))
             one.sendall(hello)

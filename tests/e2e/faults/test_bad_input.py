@@ -15,6 +15,7 @@ import folkmoot
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.server.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
@@ -90,7 +91,9 @@ async def test_another_version_names_both(node: Node) -> None:
 
 async def test_another_cluster_names_both(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"\xab" * 16, 0, "x"))
+        await raw.send(
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"\xab" * 16, PROGRAM_LEVEL, "x")
+        )
         reason = await raw.reason()
     assert "ab" * 16 in reason
     assert node.status()["cluster_id"] in reason
@@ -110,7 +113,9 @@ async def test_a_connection_without_a_hello_is_closed_after_the_timeout(node: No
 
 async def test_a_truncated_frame_and_a_reset_do_no_harm(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "x")[:-3])
+        await raw.send(
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "x")[:-3]
+        )
     assert await lives(node)
 
 
@@ -264,7 +269,7 @@ async def test_a_stranger_on_the_members_listener_is_refused_by_name() -> None:
             (hello(cluster_id, 2, 1), "start it on the right one"),
             (hello(cluster_id, 2, 1, version=7), "version 7"),
             (
-                encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "x"),
+                encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "x"),
                 nodes[0].client_address,
             ),
             (frame(33, b"junk"), "before HELLO"),

@@ -30,6 +30,7 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.runtime.system.descriptors import raise_limit
 from folkmoot.server import incoming_links
 from folkmoot.server.node import Node
@@ -43,7 +44,7 @@ from tests.support.transport.world import Notes, raw_connection
 pytestmark = pytest.mark.anyio
 
 ANNA, NODE = "folkmoot://here/client/anna", "folkmoot://here/node/2"
-HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "")
+HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "")
 Log = pytest.LogCaptureFixture
 
 

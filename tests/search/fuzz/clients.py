@@ -17,6 +17,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameType, decode
 from folkmoot.core.protocol.client_frames import encode_commands as commands_body
 from folkmoot.core.protocol.frame import Frame, FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import EVICTED
 from tests.search.fuzz.clumsy import Clumsy
@@ -162,7 +163,7 @@ class Client:
             self.event_index = fields[0][-1][0]
 
 
-HELLO: Frame = (FrameType.HELLO, 0, pack([PROTOCOL_VERSION, "client", b"", 0, "fuzz"]))
+HELLO: Frame = (FrameType.HELLO, 0, pack([PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "fuzz"]))
 
 
 class Stranger(Client):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests.search.fuzz.clients import Client, pack
 from tests.search.fuzz.intruders import Intrusion
 
@@ -19,7 +20,7 @@ class Caller(Client):
         self.connection.identity, self.connection.needs_token = identity, not identity
         self.answers: list[tuple[FrameType, list[Any]]] = []
         self.greeting = self.ask(
-            FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, {"token": token}
+            FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, {"token": token}
         )
 
     def heard(self, frame_type: FrameType, fields: list[Any]) -> None:

@@ -13,6 +13,7 @@ from folkmoot.core.protocol.client_frames import (
     encode_commands,
 )
 from folkmoot.core.protocol.frame import Frame, FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
@@ -75,7 +76,9 @@ class Client:
         self.connection = ClientConnection(self.link, self.clients.answers.unflushed, origin)
         member.replica.add_connection(self.connection)
         self.sequence = self.low_water = 0
-        self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand"))
+        self.tell(
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "by hand")
+        )
         if not opens:
             return
         secret = b"secret %9d" % len(self.clients.table.connections)

@@ -9,6 +9,7 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode, hello_frame
 from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.serving.connection_table import SPARE_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.server import incoming_links
@@ -18,7 +19,7 @@ from tests.support.core.members import Members
 from tests.support.replica.links import FakeLink
 from tests.support.state.access import World
 
-HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
+HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "test")
 OPERATOR = hello_frame(b"", "ann (operator)", "")
 
 

@@ -22,7 +22,7 @@ from itertools import chain, islice, zip_longest
 
 from folkmoot.core.diagnostics.damage_advice import REJOIN
 from folkmoot.core.errors import ConfigError
-from folkmoot.core.protocol.levels import PROGRAM, Levels, level_of
+from folkmoot.core.protocol.levels import Levels, level_of
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import (
     DIGEST_BYTES,
@@ -37,8 +37,6 @@ from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 
-VERSION_CHECK_LEVEL = 4
-"""The feature level that a member must support to receive VERSION_DIGESTS frames."""
 WORK_S = 0.02
 """The time budget for one frame of digests. No further resource is hashed once it is spent."""
 ROUNDS_KEPT = 4
@@ -72,7 +70,7 @@ class VersionCheck:
         members = self._member.raft.configuration.members
         self._newer = {i: one for i, one in self._newer.items() if i in members and i != node_id}
         types = {name for name, own in self._versions.items() if level_of(versions, name) > own}
-        if not types or level_of(versions, PROGRAM) < VERSION_CHECK_LEVEL:
+        if not types:
             return
         self._newer[node_id] = types
         resources = self._member.multiplexer.directory.resources

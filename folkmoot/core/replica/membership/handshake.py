@@ -35,7 +35,8 @@ from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, de
 from folkmoot.core.protocol.codec import is_dict_of, pack, unpack
 from folkmoot.core.protocol.frame import encode_frame
 from folkmoot.core.protocol.identity import NO_CLUSTER
-from folkmoot.core.protocol.releases import TOO_OLD
+from folkmoot.core.protocol.levels import PROGRAM, SERVING_LEVEL, level_of
+from folkmoot.core.protocol.releases import OLD_SERVER
 from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
@@ -132,7 +133,7 @@ class PeerHandshake:
             **({"machines": reported.machines} if reported.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
             "has_keyring": bool(self._member.config.storage.keyring),
-            "receipts": True,  # see server/link_monitor.py
+            "receipts": True,  # a member of 0.10.0 refuses a server without this
             "started_at": self._member.started_at,
             "election_timeout_ms": int(1000 * self._member.config.raft.election_timeout_s),
         }
@@ -453,8 +454,6 @@ def _parse_introduction(
 
 def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:
     """Refuse a WELCOME that is malformed or from too old a release, before the main loop does."""
-    if "receipts" not in announced:
-        raise RemoteProtocolError(f"member {node_id} {TOO_OLD}")
     calls = announced.get("calls", {})
     is_sound = (
         is_dict_of(int, announced.get("limits", {}))
@@ -465,6 +464,8 @@ def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:
     )
     if not is_sound:
         raise RemoteProtocolError(f"member {node_id} sent malformed limits, types or calls")
+    if level_of(announced.get("types", {}), PROGRAM) < SERVING_LEVEL:
+        raise RemoteProtocolError(f"member {node_id} {OLD_SERVER}")
 
 
 def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:

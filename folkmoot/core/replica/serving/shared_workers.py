@@ -10,13 +10,19 @@ until it has reconnected or ended.
 
 from __future__ import annotations
 
-from folkmoot.core.protocol.levels import PROGRAM, level_of
+from collections.abc import Callable
+
+from folkmoot.core.protocol.levels import PROGRAM, SERVING_LEVEL, level_of
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.types import SHARED_ORIGIN_PREFIX
 
 _REMEDY = "upgrade or stop every process that uses the directory"
+_UNUSED = (
+    "no application of this release has the directory open: start one, or run "
+    "`folkmoot upgrade finish`"
+)
 
 
 class SharedWorkers:
@@ -25,22 +31,22 @@ class SharedWorkers:
     def __init__(self, local: LocalMember, table: ConnectionTable) -> None:
         self._member = local
         self._table = table
+        self.are_present: Callable[[], bool] = lambda: True
+        """Tells whether an application of this release has the directory open. Only a background
+        server sets it, because whoever starts any other server chooses its release.
+        """
         self._newest = local.multiplexer.directory.types.built_in_levels[PROGRAM]
         self._upgraded: set[int] = set()
         """The open sessions whose clients have announced the newest level, while it is inactive."""
-        self._has_waited = False
-        """Whether a client has held back the level since one of this release last connected."""
 
     @property
     def is_pending(self) -> bool:
-        """Whether this server is the only member, and has yet to apply its newest level."""
-        level = level_of(self._member.multiplexer.levels, PROGRAM)
-        return level < self._newest and self._member.is_alone
+        """Whether this server is the only member, and serves below its newest level.
 
-    def greeted(self, connection: ClientConnection) -> None:
-        """Note the level of a client that has sent HELLO."""
-        if connection.level >= self._newest:
-            self._has_waited = False
+        Below `SERVING_LEVEL` it serves no client, so there is none to wait for.
+        """
+        level = level_of(self._member.multiplexer.levels, PROGRAM)
+        return SERVING_LEVEL <= level < self._newest and self._member.is_alone
 
     def attached(self, connection: ClientConnection) -> None:
         """Note the level of a client that has opened or resumed its session."""
@@ -56,12 +62,11 @@ class SharedWorkers:
         if not self.is_pending:
             return ""
         if older := self._older_client():
-            self._has_waited = True
             return f"{older}: {_REMEDY}"
-        # A single command of this release may have started this server. It outlives the last older
-        # worker for a moment, and must not lock out an application that is only restarting.
-        if self._has_waited and all(one.level < self._newest for one in self._table.connections):
-            return "no process of this release uses the directory yet"
+        # A command that only reads may be the server's only client. It must not lock out an
+        # application of the previous release that is stopped, or is restarting.
+        if not self.are_present():
+            return _UNUSED
         return ""
 
     def _older_client(self) -> str:

@@ -925,4 +925,4 @@ def test_a_server_of_too_old_a_release_is_refused_with_the_remedy():
     client.connected()
     client.hear([(FrameType.WELCOME, 0, pack([PROTOCOL_VERSION, CLUSTER, 1, 1, "", {}]))])
     client.turn()
-    assert "too old to work beside this one: stop all servers" in "".join(client.disconnects)
+    assert "runs a release before 0.10.0" in "".join(client.disconnects)

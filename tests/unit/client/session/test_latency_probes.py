@@ -26,7 +26,7 @@ def probes(client):
 
 @pytest.mark.parametrize("has_backlog", [False, True])
 def test_the_window_grows_only_if_the_server_has_no_backlog(has_backlog):
-    client = slowed_client({"probes": True})
+    client = slowed_client({})
     (number,) = probes(client)
     client.now += 0.25
     client.receive(FrameType.KEPT, number ^ PROBE if has_backlog else number, 1000)

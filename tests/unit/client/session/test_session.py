@@ -1132,9 +1132,8 @@ def test_a_probe_raises_the_base_latency_to_at_most_a_tenth_of_the_timeout(laten
     assert client.core.pipeline._fastest_s == pytest.approx(base_s)
 
 
-@pytest.mark.parametrize("limits", [{"probes": True}])
-def test_slow_answers_cause_a_probe(limits):
-    client = Driver().ready(limits=limits | {"session_window": 1})
+def test_slow_answers_cause_a_probe():
+    client = Driver().ready(limits={"session_window": 1})
     target = client.opened()
     for _ in range(3):
         client.do(target)

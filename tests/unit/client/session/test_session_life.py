@@ -542,7 +542,7 @@ def test_no_bytes_of_a_server_that_is_tried_disturb_the_session(
 # a crowd that comes back
 
 
-CROWD = {"sessions": 4096, "resuming_is_a_sign": True}
+CROWD = {"sessions": 4096}
 
 
 def lost_and_connected(limits: dict[str, Any]) -> Driver:

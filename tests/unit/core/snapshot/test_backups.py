@@ -18,6 +18,7 @@ from folkmoot.core.protocol.client_frames import (
     encode_commands,
 )
 from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.protocol.snapshot_files import ArchiveTable
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import backups
@@ -45,7 +46,9 @@ class Operator:
         self.clients = member.replica.clients
         self.connection = ClientConnection(self.link, self.clients.answers.unflushed, origin)
         member.replica.add_connection(self.connection)
-        self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "operator"))
+        self.tell(
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "operator")
+        )
         self.asked = 0
         self.answers: dict[int, tuple[str | None, Any]] = {}
 

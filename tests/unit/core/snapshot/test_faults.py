@@ -20,6 +20,7 @@ from folkmoot.core.protocol.client_frames import (
 )
 from folkmoot.core.protocol.codec import unpack
 from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import compaction_policy as compacting
@@ -519,7 +520,7 @@ class Client:
         self.link = Link()
         self.connection = ClientConnection(self.link, one.replica.clients.answers.unflushed)
         one.replica.add_connection(self.connection)
-        self.send(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
+        self.send(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "test")
 
     def send(self, frame_type: FrameType, *fields: Any) -> None:
         for kind, _, body in FrameReader(1 << 20).feed(encode(frame_type, *fields)):

@@ -13,6 +13,7 @@ from folkmoot.core.protocol.client_frames import (
     FrameType,
     encode,
 )
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.applier import APPLY_ENTRIES_PER_TURN
 from folkmoot.core.replica.serving.backlog import SHARE, TURN, TURN_S
 from folkmoot.core.replica.serving.command_gate import ACKNOWLEDGE_S
@@ -286,7 +287,7 @@ def resumed(world: Members, client: Client, node_id: int = 1) -> Client:
     new.connection = ClientConnection(new.link, new.clients.answers.unflushed)
     new.session_id, new.sequence, new.low_water = client.session_id, 0, 0
     world[node_id].replica.add_connection(new.connection)
-    hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
+    hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "by hand")
     secret = b"secret %9d" % 1
     new.tell(hello + encode(FrameType.RESUME_SESSION, client.session_id, secret, 0, 1))
     return new

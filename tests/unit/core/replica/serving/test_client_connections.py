@@ -6,13 +6,14 @@ import pytest
 
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.frame import FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from tests.support.core.members import Members
 from tests.support.replica.links import Client, Link, served
 
-HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
+HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "by hand")
 SECRET = b"s" * 16
 OPEN = encode(FrameType.OPEN_SESSION, SECRET, 1000, "by hand")
 
@@ -37,7 +38,7 @@ def connected(world: Members, data: bytes = b"") -> Link:
             "members connect to the peer address",
         ),
         (
-            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""),
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, PROGRAM_LEVEL, ""),
             "belongs to cluster 7878",
         ),
         (HELLO + HELLO, "a second HELLO"),
@@ -108,6 +109,8 @@ def test_a_server_whose_cluster_has_not_begun_does_not_call_it_another_one(
     """That would end a client which checks this address, though it may be of its own cluster."""
     world = served()
     monkeypatch.setattr(MemberLifecycle, "cluster_id", b"")
-    link = connected(world, encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""))
+    link = connected(
+        world, encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, PROGRAM_LEVEL, "")
+    )
     ((kind, _, body),) = FrameReader(1 << 20).feed(b"".join(link.writes))
     assert decode(kind, body)[0] == "unavailable"

@@ -11,6 +11,7 @@ import pytest
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.frame import Frame, FrameReader
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.replica.admin import dispatch as admin_requests
 from folkmoot.core.replica.admin.dispatch import ADMIN_WORK
 from folkmoot.core.replica.applier import APPLY_S
@@ -281,7 +282,9 @@ def test_a_connection_resumes_one_session_at_a_time() -> None:
     world[1].replica.add_connection(stranger)
     resume = encode(FrameType.RESUME_SESSION, client.session_id, b"x" * 16, 0, 1)
     frames = (
-        encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "stranger") + resume + resume
+        encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", PROGRAM_LEVEL, "stranger")
+        + resume
+        + resume
     )
     client.clients.backlog.add(stranger, FrameReader(1 << 20).feed(frames))
     world.step()
