@@ -100,5 +100,5 @@ async def test_an_old_cluster_that_lost_a_member_opens_once_that_is_removed(old,
             get = f"--url {servers.url} --timeout 3 get m k"
             while "member 3 is unreachable" not in await new.run(get, fails=True):
                 pass
-        await new.run(f"--url {servers.url} --timeout 30 member remove 3 --yes")
+        await new.run(f"--url {servers.url} --timeout 30 member remove 3")
         assert await new.run(f"--url {servers.url} --timeout 30 get m k") == value

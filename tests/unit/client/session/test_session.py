@@ -1140,7 +1140,7 @@ def test_slow_answers_cause_a_probe():
     for sequence in 2, 3:
         client.now += 0.25
         client.results(sequence, 30 + sequence, None)
-    assert bool(client.frames(FrameType.KEEP_ALIVE)) is bool(limits)
+    assert client.frames(FrameType.KEEP_ALIVE)
 
 
 def test_the_flags_of_an_acknowledgement_update_the_fleet_size():
