@@ -253,7 +253,7 @@ def _block(entry: Entry) -> str:
             ],
             inherited_members=shows_inherited(value),
             merge_init_into_class=name in CONSTRUCTED,
-            show_bases=issubclass(value, Exception | folkmoot.Machine),
+            show_bases=issubclass(value, Exception) or folkmoot.Machine in value.__mro__[1:],
             show_if_no_docstring=_is_record(value) or issubclass(value, enum.Enum),
         )
         if name in map(proxy_name, PRIMITIVES):  # source order would start with inherited members

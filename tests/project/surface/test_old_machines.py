@@ -150,3 +150,10 @@ def test_new_names_use_the_reserved_prefixes():
     types = [one for one in BUILTIN_MACHINES if not one.type_name.startswith("folkmoot.")]
     assert len(members) == 36, "start a new member of Machine with folkmoot_"
     assert len(types) == 23, "start a new built-in type_name with folkmoot."
+
+
+@pytest.mark.parametrize("kind", [folkmoot.Machine, folkmoot.Context])
+def test_members_for_built_in_machines_are_in_a_private_base(kind):
+    assert {name for name in vars(kind) if name.startswith("folkmoot_")} <= {
+        "folkmoot_strict_replay"
+    }

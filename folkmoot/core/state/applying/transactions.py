@@ -426,7 +426,7 @@ class TransactionRunner(TransactionDryRun):
         return answers
 
     def _untils(self, operations: Sequence[list[Any]]) -> dict[int, int]:
-        """Return `Context.folkmoot_until`, by position, for the commands that share a resource."""
+        """Return `folkmoot_until`, by position, for the commands that share a resource."""
         if level_of(self._context.levels, PROGRAM) < WHOLE_WAITS_LEVEL:
             return {}
         positions: dict[str, list[int]] = {}

@@ -5,10 +5,11 @@ Pure: no I/O, no clock, no randomness. Servers and `MachineHarness` each impleme
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Protocol
+from collections.abc import Iterable
+from typing import Protocol
 
 from folkmoot.core.public_names import publish
+from folkmoot.core.state.contract.built_in_context import BuiltInContext
 
 
 class QueryContext(Protocol):
@@ -39,7 +40,7 @@ class QueryContext(Protocol):
         ...
 
 
-class Context(QueryContext, Protocol):
+class Context(QueryContext, BuiltInContext, Protocol):
     """The context of a command, a deadline or the end of a session.
 
     `index` is the entry's log index. It increases strictly over the cluster's lifetime, so it can
@@ -65,89 +66,6 @@ class Context(QueryContext, Protocol):
 
         After an increase, acknowledged commands may have been lost. `index` is beyond all of them.
         """
-        ...
-
-    @property
-    def folkmoot_attempt(self) -> int | None:
-        """`None`, unless the command acts for a lease. Internal to built-in machines.
-
-        A lease can repeat a request. The attempt is then a number that identifies one call, so that
-        a caller that gives up cannot withdraw a grant on which another call relies. 0 means that
-        the command is unconditional.
-        """
-        ...
-
-    @property
-    def folkmoot_until(self) -> int:
-        """0, unless the command's transaction uses this resource more than once. It is then the
-        index of the last of those commands. Internal to built-in machines.
-        """
-        ...
-
-    @property
-    def folkmoot_level(self) -> int:
-        """The active feature level. Internal to built-in machines."""
-        ...
-
-    def folkmoot_override(self, *names: str) -> None:
-        """Keep arguments from changing the present settings. Internal to built-in machines.
-
-        Args:
-            *names: The settings that an operator has just set.
-        """
-        ...
-
-    def folkmoot_end_overrides(self) -> dict[str, Any]:
-        """Undo `folkmoot_override()`, and return the arguments. Internal to built-in machines."""
-        ...
-
-    def folkmoot_was_released(self, session: int) -> bool:
-        """Return whether an ended session is a lease that its holder revoked.
-
-        Internal to built-in machines.
-
-        Args:
-            session: The session ID.
-        """
-        ...
-
-    def folkmoot_watch_silence(self, session: int) -> bool:
-        """Have `folkmoot_session_silent()` called if a session with the process lifetime is silent
-        for its timeout. Internal to built-in machines.
-
-        Args:
-            session: The session ID.
-
-        Returns:
-            Whether the machine must call that hook itself, because the session is silent and has
-            already ended.
-        """
-        ...
-
-    def folkmoot_publish_all(
-        self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
-    ) -> None:
-        """Publish several events of one kind. Internal to built-in machines.
-
-        Args:
-            sessions: The recipients, each once.
-            kind: The events' name.
-            payloads: Plain data for each event. There must be at least one.
-        """
-        ...
-
-    def folkmoot_note_deletion(self, operation: str, count: int, batch_size: int = 0) -> None:
-        """Record a bulk deletion for `explain` and the audit log. Internal to built-in machines.
-
-        Args:
-            operation: The operation's name. It must contain no key or key prefix.
-            count: The number of deleted entries. Nothing is recorded for 0.
-            batch_size: The count after which a client repeats the command to delete the rest, or 0.
-        """
-        ...
-
-    def folkmoot_track_record(self) -> None:
-        """Announce that the machine is about to set `has_record`. Internal to built-in machines."""
         ...
 
     def accept(self) -> None:

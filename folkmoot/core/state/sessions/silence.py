@@ -52,7 +52,7 @@ class SilenceWatch:
         self._deadlines = deadlines
 
     def watch(self, session_id: int) -> bool:
-        """Notify the current resource of a session's silence (`Context.folkmoot_watch_silence`)."""
+        """Notify the current resource of a session's silence (see `folkmoot_watch_silence`)."""
         context, session = self._context, self._sessions.find_holder(session_id)
         if session is None or not session.outlasts_silence:
             return False
