@@ -1,5 +1,5 @@
-# The public names. `__init__.py` reads this list, and imports each name on first use.
-# ruff: noqa: TID252 - lazy_loader takes module names relative to the package
+# The public names, for type checkers and editors. At run time, `_NAMES` in `__init__.py` has them.
+# ruff: noqa: TID252 - as in `_NAMES`, module names are relative to the package
 
 from .api.cluster import Cluster as Cluster
 from .api.cluster import ResourceInfo as ResourceInfo

@@ -1,37 +1,35 @@
-"""Imports the public names of a package on first use. Its `__init__.pyi` lists them."""
+"""Imports the public names of a package on first use. Its table `_NAMES` lists them.
+
+The package's stub has the same names, but is never read, because some hosts remove `.pyi` files.
+"""
 
 from __future__ import annotations
 
-import ast
-import pkgutil
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any
 
-import lazy_loader
+Names = dict[str, list[str]]
+"""The public names in each module, whose own name is relative to the package."""
 
-STUB = "__init__.pyi"
 
-
-def listed_names(package: str) -> dict[str, list[str]]:
-    """Return the names that a package's stub imports from each of its modules.
-
-    Unlike `lazy_loader.attach_stub`, this can read a package that is in a ZIP file.
-    """
-    try:
-        stub = pkgutil.get_data(package, STUB)
-    except OSError as error:
-        raise ImportError(f"cannot read {STUB} of {package}: bundle it with the package") from error
-    names: dict[str, list[str]] = {}
-    for statement in ast.parse(stub or b"").body:
-        if isinstance(statement, ast.ImportFrom) and statement.module:
-            names.setdefault(statement.module, []).extend(one.name for one in statement.names)
+def listed_names(package: str) -> Names:
+    """Return the names that a package imports on first use."""
+    names: Names = vars(import_module(package))["_NAMES"]
     return names
 
 
-def attach(namespace: dict[str, Any]) -> Callable[[str], object]:
+def attach(namespace: dict[str, Any], names: Names) -> Callable[[str], object]:
     """Set `__all__` in a package's namespace, and return a function that imports such a name."""
-    names = listed_names(package := namespace["__name__"])
-    # Set it first: `publish` needs it, and with EAGER_IMPORT, `attach` imports every module.
-    namespace["__all__"] = sorted(name for group in names.values() for name in group)
-    load: Callable[[str], object] = lazy_loader.attach(package, submod_attrs=names)[0]
+    package = namespace["__name__"]
+    modules = {name: module for module, group in names.items() for name in group}
+    namespace["__all__"] = sorted(modules)
+
+    def load(name: str) -> object:
+        if name not in modules:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        value = getattr(import_module(f"{package}.{modules[name]}"), name)
+        namespace[name] = value  # later uses find it without calling `__getattr__`
+        return value
+
     return load

@@ -1,9 +1,8 @@
 """Lets PyInstaller find the modules that `folkmoot` imports on first use."""
 
 import os
-from pathlib import Path
 
-from folkmoot.runtime.lazy_names import STUB, listed_names
+from folkmoot.runtime.lazy_names import listed_names
 
 
 def hook_directories() -> list[str]:
@@ -11,8 +10,6 @@ def hook_directories() -> list[str]:
     return [os.path.dirname(__file__)]
 
 
-def bundled(package: str) -> tuple[list[tuple[str, str]], list[str]]:
-    """Return a hook's `datas` and `hiddenimports`: a package's stub, and the modules in it."""
-    folder = package.replace(".", "/")
-    stub = Path(__file__).parents[3] / folder / STUB
-    return [(str(stub), folder)], [f"{package}.{module}" for module in listed_names(package)]
+def hidden_imports(package: str) -> list[str]:
+    """Return the modules that a package imports on first use."""
+    return [f"{package}.{module}" for module in listed_names(package)]

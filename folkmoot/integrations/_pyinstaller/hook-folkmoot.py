@@ -1,6 +1,6 @@
-"""Bundles the list of public names, and the modules that define them."""
+"""Bundles the modules that define the public names."""
 # ruff: noqa: N999 - PyInstaller requires this name
 
-from folkmoot.integrations._pyinstaller import bundled
+from folkmoot.integrations._pyinstaller import hidden_imports
 
-datas, hiddenimports = bundled("folkmoot")
+hiddenimports = hidden_imports("folkmoot")

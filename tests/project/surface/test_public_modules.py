@@ -1,7 +1,7 @@
 """Public classes carry their public module, and tools that rely on `__module__` still work."""
 
+import ast
 import inspect
-import os
 import pickle  # noqa: TID251 - pickles name a class by its module
 import runpy
 import traceback
@@ -19,6 +19,7 @@ import folkmoot.kit
 import folkmoot.sync
 import folkmoot.testing
 from folkmoot.integrations._pyinstaller import hook_directories
+from folkmoot.runtime.lazy_names import listed_names
 from tests.support.processes import run_python
 
 
@@ -56,32 +57,45 @@ def test_importing_the_kit_changes_no_pickle():
 def test_pyinstaller_bundles_what_is_imported_on_first_use(function):
     package = folkmoot if function is folkmoot.open else folkmoot.testing
     hook = runpy.run_path(f"{hook_directories()[0]}/hook-{package.__name__}.py")
-    assert hook["datas"] == [(f"{package.__file__}i", package.__name__.replace(".", "/"))]
     assert function.__module__ in hook["hiddenimports"]
     assert all(map(find_spec, hook["hiddenimports"]))
 
 
-def zip_package(folder, *patterns):
+@pytest.mark.parametrize("package", [folkmoot, folkmoot.testing], ids=["folkmoot", "testing"])
+def test_the_stub_has_the_names_that_are_imported_on_first_use(package):
+    stub = ast.parse(Path(package.__file__).with_suffix(".pyi").read_text(encoding="utf-8"))
+    in_stub = [
+        (statement.module, one.name, one.asname)
+        for statement in stub.body
+        if isinstance(statement, ast.ImportFrom)
+        for one in statement.names
+    ]
+    listed = listed_names(package.__name__)
+    in_table = [(module, name, name) for module, names in listed.items() for name in names]
+    assert set(in_table) == set(in_stub), "change `_NAMES` and `__init__.pyi` together"
+    assert package.__all__ == sorted({name for _, name, _ in in_stub})
+
+
+@pytest.mark.parametrize("package", [folkmoot, folkmoot.testing], ids=["folkmoot", "testing"])
+def test_a_lazy_name_is_imported_once_and_an_unknown_one_is_refused(package):
+    for name in package.__all__:
+        assert getattr(package, name) is vars(package)[name]
+        assert not inspect.ismodule(vars(package)[name]), "a submodule hides this name"
+    with pytest.raises(AttributeError, match=f"module '{package.__name__}' has no attribute 'Lok'"):
+        _ = package.Lok
+
+
+def zip_modules(folder):
     package = Path(folkmoot.__file__).parent
     with zipfile.ZipFile(folder / "packages.zip", "w") as archive:
-        for pattern in patterns:
-            for path in package.rglob(pattern):
-                archive.write(path, path.relative_to(package.parent))
-
-
-@pytest.mark.slow
-def test_a_bundle_without_the_stub_is_told_to_include_it(tmp_path):
-    zip_package(tmp_path, "*.py")
-    script = "import sys; sys.path.insert(0, 'packages.zip'); import folkmoot"
-    assert run_python("-c", script, cwd=tmp_path).stderr.endswith(
-        "ImportError: cannot read __init__.pyi of folkmoot: bundle it with the package\n"
-    )
+        for path in package.rglob("*.py"):
+            archive.write(path, path.relative_to(package.parent))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("url", ["memory://", "./data"])
-def test_the_package_works_from_a_zip_file(url, tmp_path):
-    zip_package(tmp_path, "*.py", "*.pyi")
+def test_the_package_works_from_a_zip_file_without_stubs(url, tmp_path):
+    zip_modules(tmp_path)
     script = (
         "import sys; sys.path.insert(0, 'packages.zip'); import folkmoot.sync, folkmoot.testing\n"
         f"with folkmoot.sync.open({url!r}) as cluster: print(cluster.counter('runs').add(1))\n"
@@ -89,13 +103,6 @@ def test_the_package_works_from_a_zip_file(url, tmp_path):
     )
     result = run_python("-c", script, cwd=tmp_path)
     assert (result.stdout, result.stderr) == ("1\nSimulation zipimporter\n", "")
-
-
-@pytest.mark.slow
-def test_the_package_works_when_lazy_loader_is_told_to_import_eagerly():
-    script = "import folkmoot.testing; print(folkmoot.Lock, folkmoot.testing.Simulation)"
-    result = run_python("-c", script, env=os.environ | {"EAGER_IMPORT": "1"})
-    assert result.stdout == "<class 'folkmoot.Lock'> <class 'folkmoot.testing.Simulation'>\n"
 
 
 def test_a_traceback_shows_the_public_name():
