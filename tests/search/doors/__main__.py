@@ -1,4 +1,4 @@
-"""`python -m tests.search.doors`: use one cluster through every way in, and compare the answers."""
+"""Use one cluster through every way in, and compare the answers."""
 
 import sys
 

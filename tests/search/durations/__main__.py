@@ -1,4 +1,4 @@
-"""`python -m tests.search.durations`: check random durations, and print the smallest that fail."""
+"""Check random durations, and print the smallest that fail."""
 
 import logging
 import sys

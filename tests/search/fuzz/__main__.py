@@ -1,4 +1,4 @@
-"""`python -m tests.search.fuzz [--seconds N | --seed N]`: what `make fuzz` calls."""
+"""Send random conversations to servers, or replay and shrink one."""
 
 from __future__ import annotations
 

@@ -40,6 +40,7 @@ from tests.support import invariants
 from tests.support.core import members
 from tests.support.core.careless import Careless
 from tests.support.core.members import Members, OneMember
+from tests.support.search_command import search_command
 
 REGISTRY = Registry.of(REGISTERED)
 STEPS = 60
@@ -88,7 +89,8 @@ class Found(Exception):
         self, seed: int, step: int, error: BaseException, kind: type[Conversation]
     ) -> None:
         what = f"{type(error).__name__}: {error}"
-        replay = f"make fuzz SEED={seed}{' WITH=rules' if kind.identity else ''}"
+        rules = ["--with", "rules"] if kind.identity else []
+        replay = search_command("fuzz", "--seed", seed, *rules)
         super().__init__(f"seed {seed}, step {step}: {what}\n    replay: {replay}")
         self.kind = kind
         self.seed = seed

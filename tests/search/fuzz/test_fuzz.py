@@ -1,4 +1,4 @@
-"""A sample of conversations; `make fuzz` holds as many as there is time for."""
+"""A sample of conversations; `make search NAME=fuzz` holds as many as there is time for."""
 
 from __future__ import annotations
 

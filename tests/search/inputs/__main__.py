@@ -1,4 +1,4 @@
-"""`python -m tests.search.inputs [--seconds N] [TARGET ...]`: what `make inputs` calls."""
+"""Fuzz the decoders of foreign input, guided by coverage."""
 
 from __future__ import annotations
 

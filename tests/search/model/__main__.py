@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import gc
-import shlex
 import sys
 import time
 import traceback
@@ -14,6 +13,7 @@ from tests.search.model.execution import ImpossibleStep, replay
 from tests.search.model.explorer import STATES_MAX, Explorer, Result
 from tests.search.model.planted import BUGS, planted
 from tests.search.model.scopes import SCOPES
+from tests.support.search_command import search_command
 
 TRACES = Path("build/model-check")
 LIMITS = """
@@ -59,9 +59,9 @@ def report_violation(name: str, result: Result, bug: str | None) -> None:
     path, text = TRACES / f"{name}.txt", "".join(f"{line}\n" for line in result.trace)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
-    arguments = shlex.join([name, "--replay", str(path), *(["--bug", bug] if bug else [])])
+    command = search_command("model", name, "--replay", path, *(["--bug", bug] if bug else []))
     print(f"\n{text}\nViolation of {result.violation}")
-    print(f'To replay it: make model-check ARGS="{arguments}"')
+    print(f"To replay it: {command}")
 
 
 def replay_file(name: str, path: Path) -> bool:

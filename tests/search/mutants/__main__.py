@@ -1,4 +1,4 @@
-"""`python -m tests.search.mutants [--seconds N] [GROUP ...]`: what `make mutants` calls."""
+"""Make one small change to the code at a time, and check that a test fails."""
 
 from __future__ import annotations
 

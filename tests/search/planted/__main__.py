@@ -1,4 +1,4 @@
-"""`make bugs`: measure which share of the twins the simulator finds, and update the page.
+"""Measure which share of the twins the simulator finds, and update the page.
 
 Every stored seed is replayed, so only what shows today counts. Then the search for the other
 twins goes on where it last stopped, until the time is up.

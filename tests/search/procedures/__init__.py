@@ -1,1 +1,1 @@
-"""Seeded sequences of the manual's procedures, on real processes: `make procedures`."""
+"""Seeded sequences of the manual's procedures, on real processes."""

@@ -1,4 +1,4 @@
-"""One short sequence for each run. `make procedures` runs more and longer ones."""
+"""One short sequence for each run. `make search NAME=procedures` runs more and longer ones."""
 
 import pytest
 

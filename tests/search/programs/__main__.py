@@ -1,4 +1,4 @@
-"""What `make programs` calls: run many random programs, or tell the story of one."""
+"""Run many random programs, or tell the story of one."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from tests.search.programs.plan import MISHAPS, NESTED, Plan
 from tests.search.programs.run import run
 from tests.search.programs.steps import USES
 from tests.search.programs.world import World
+from tests.support.search_command import search_command
 
 LONG_RUN = 300
 """From so many seeds on, each step must have succeeded, and each mishap struck."""
@@ -35,8 +36,8 @@ class Suite(NamedTuple):
     faults: Sequence[str]
     wanted: Sequence[str]
     """What must have happened in a long run."""
-    variables: str
-    """For `make programs`, to repeat a seed."""
+    arguments: Sequence[str]
+    """The options that select this suite, to repeat a seed."""
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -61,7 +62,8 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     step = arguments.step
     wanted = (f"succeeded: {step}",) if step else SOMETIMES
-    suite = Suite(lambda seed: _run(seed, step).counts, MISHAPS, wanted, step and f"STEP={step}")
+    selection = ["--step", step] if step else []
+    suite = Suite(lambda seed: _run(seed, step).counts, MISHAPS, wanted, selection)
     return _run_many(arguments.first, count, seconds, suite)
 
 
@@ -72,11 +74,11 @@ def _blocking_suite(rival: blocking.Rival, step: str) -> Suite:
     endings, forms = blocking_endings.ENDINGS, blocking_endings.FORMS
     wanted = [*endings, *(f"form: {name}" for name in forms), "final writes", "taken over"]
     if step == NESTED:
-        return Suite(run_ending, endings, wanted, f"BLOCKING=1 STEP={step}")
+        return Suite(run_ending, endings, wanted, ["--blocking", "--step", step])
     wanted += [*blocking.FAULTS, *(f"succeeded: {name}" for name in blocking.STEPS)]
     for names in (*blocking_readers.STEPS.values(), blocking_readers.ENDINGS):
         wanted += [f"reader: {name}" for name in names]
-    return Suite(partial(blocking.run, rival), (*blocking.FAULTS, *endings), wanted, "BLOCKING=1")
+    return Suite(partial(blocking.run, rival), (*blocking.FAULTS, *endings), wanted, ["--blocking"])
 
 
 def _run(seed: int, step: str) -> World:
@@ -93,11 +95,11 @@ def _run_many(first: int, count: int | None, seconds: float, suite: Suite) -> in
             counts.update(suite.run(seed))
         except Exception as error:  # noqa: BLE001 - told, and the other seeds go on
             counts["failed"] += 1
-            replay = f"make programs SEED={seed} {suite.variables}".rstrip()
+            replay = search_command("programs", "--seed", seed, *suite.arguments)
             print(f"{replay}: {error!r:.1000}", file=sys.stderr, flush=True)
     never = [name for name in suite.wanted if not counts[name]]
     rows = {
-        "seeds": f"{counts['seeds']:,}, from {first} (next: `FIRST={first + counts['seeds']}`)",
+        "seeds": f"{counts['seeds']:,}, from {first} (next: `--first {first + counts['seeds']}`)",
         "failed": counts["failed"],
         "steps": f"{counts['steps']:,}",
         "guarded bodies": f"{counts['bodies']:,}",

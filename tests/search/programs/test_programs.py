@@ -39,7 +39,7 @@ def test_a_seed_repeats_its_story() -> None:
 
 def test_the_command_line_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "2", "--first", "7"]) == 0
-    assert "| seeds | 2, from 7 (next: `FIRST=9`) |" in capsys.readouterr().out
+    assert "| seeds | 2, from 7 (next: `--first 9`) |" in capsys.readouterr().out
 
 
 def _nothing(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""`python -m tests.search.round_trips`: move random contents, and compare what arrives."""
+"""Move random contents, and compare what arrives."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""`python -m tests.search.schedulers`: compare `only_one()` and beat with the plain schedulers."""
+"""Compare `only_one()` and beat with the plain schedulers."""
 
 import logging
 import sys

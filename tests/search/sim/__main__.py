@@ -1,4 +1,4 @@
-"""What `make sim` calls: run many seeds, or replay, draw and shrink one run."""
+"""Simulate clusters: run many seeds, or replay, draw and shrink one run."""
 
 from __future__ import annotations
 
@@ -83,14 +83,14 @@ def _run_one(options: Options, arguments: argparse.Namespace) -> int:
         with lowered(options.seed, PORTIONS, LIMITS) as bounds:
             _progress(f"low bounds: {bounds}")
     if arguments.html:
-        arguments.html.write_text(draw(options, _suffix(arguments)), encoding="utf-8")
+        arguments.html.write_text(draw(options, arguments.bug), encoding="utf-8")
         _progress(f"drawn: {arguments.html}")
     try:
         outcome = simulate(options, tail=arguments.tail)
     except Failure as failure:
         if not isinstance(failure.__cause__, Violation):
             traceback.print_exception(failure.__cause__)
-        print(f"{failure}{_suffix(arguments)}", flush=True)
+        print(f"{failure}{arguments.bug}", flush=True)
         _shrink(options, failure, arguments)
         return 1
     _show_counts(outcome.counts)
@@ -109,7 +109,7 @@ def _shrink(options: Options, failure: Failure, arguments: argparse.Namespace) -
     with contextlib.suppress(KeyboardInterrupt):
         shrinker.shrink()
     print(f"--- shrunk from {before}\n             to {shrinker.size}\n{shrinker.failure.what}")
-    print(f"--- replay: {shrinker.options.replay()}{_suffix(arguments)}")
+    print(f"--- replay: {shrinker.options.replay(arguments.bug)}")
 
 
 def _run_many(arguments: argparse.Namespace) -> int:
@@ -129,7 +129,7 @@ def _run_many(arguments: argparse.Namespace) -> int:
     _show_counts(tally.counts)
     print(tally.table(time.perf_counter() - begun, arguments.jobs), end="\n\n")
     for result in tally.failed:
-        print(f"- `{result.options.replay()}{_suffix(arguments)}`: {result.problem}")
+        print(f"- `{result.options.replay(arguments.bug)}`: {result.problem}")
     # `--with` disables some kinds of fault, so their counters may stay at zero.
     is_incomplete = tally.never and tally.seeds >= LONG_RUN and not arguments.changes
     if is_incomplete:
@@ -137,11 +137,6 @@ def _run_many(arguments: argparse.Namespace) -> int:
     for name in tally.rarely_applied:
         print(f"- {name} in fewer than half of the seeds")
     return 1 if tally.failed else 2 if is_incomplete or tally.rarely_applied else 0
-
-
-def _suffix(arguments: argparse.Namespace) -> str:
-    """Return the part of the replay command that names the planted bug, if there is one."""
-    return f" BUG={arguments.bug}" if arguments.bug else ""
 
 
 def _show_counts(counts: Mapping[str, int]) -> None:

@@ -167,7 +167,9 @@ class Tally:
     def table(self, elapsed_s: float, jobs: int) -> str:
         """The summary, in Markdown."""
         rows = {
-            "seeds": f"{self.seeds:,}, from {self.first} (next: `FIRST={self.first + self.seeds}`)",
+            "seeds": (
+                f"{self.seeds:,}, from {self.first} (next: `--first {self.first + self.seeds}`)"
+            ),
             "failed": f"{len(self.failed)}",
             "repeated under another hash seed": f"{self.repeated}",
             "simulated": f"{self.simulated_s / 3600:.2f} cluster-hours, {self.events:,} events",
@@ -176,7 +178,7 @@ class Tally:
             **{name: f"in {self.applied[name]:,} of {self.seeds:,} seeds" for name in APPLIED},
             SLOW_SERVER: f"{self.counts[SLOW_SERVER]:,} times",
             REFUSED_CLIENT: f"{self.counts[REFUSED_CLIENT]:,} times",
-            "seeds a second": f"{self.seeds / elapsed_s:.2f} with `JOBS={jobs}`",
+            "seeds a second": f"{self.seeds / elapsed_s:.2f} with `--jobs {jobs}`",
             "CPU time a seed": f"{self.cpu_s / max(self.seeds, 1):.2f} s",
             "for each CPU second": ", ".join(
                 f"{self.counts[name] / (self.cpu_s or 1):,.1f} {name}" for name in _RATED

@@ -1,4 +1,4 @@
-"""Find and store the seeds that expose each planted bug: `make seeds [BUG=name]`.
+"""Find and store the seeds that expose each planted bug.
 
 A change to the product changes what a seed does, so stored seeds go stale. The tests then search
 for another seed, which takes longer. This program replaces the stale ones.

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import attrs
 
 from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
+from tests.support.search_command import search_command
 
 STORED_SEEDS = 3000
 """Seeds below this may be stored for planted bugs, so a new option must not change their runs."""
@@ -316,12 +317,15 @@ class Options:
                 values[name] = json.loads(value.lower())
         return cls(**values)
 
-    def replay(self) -> str:
-        """Return the shortest shell command that replays this run."""
+    def replay(self, bug: str = "") -> str:
+        """Return the shortest shell command that replays this run, with a planted bug if given."""
+        return search_command("sim", *self._arguments(), *(["--bug", bug] if bug else []))
+
+    def _arguments(self) -> list[str]:
         for changes in ("", *CHANGES):
             if self == Options.draw(self.seed, changes=changes):
-                return f"make sim SEED={self.seed}" + (f" WITH={changes}" if changes else "")
-        return f"make sim OPTIONS='{self.describe()}'"
+                return ["--seed", str(self.seed), *(["--with", changes] if changes else [])]
+        return ["--options", self.describe()]
 
     @property
     def greets(self) -> bool:

@@ -162,8 +162,8 @@ def observe(options: Options) -> dict[str, Any]:
     }
 
 
-def draw(options: Options, replay_suffix: str = "") -> str:
+def draw(options: Options, bug: str = "") -> str:
     """Return a page that shows the run, and needs no other file."""
-    run = observe(options) | {"replay": options.replay() + replay_suffix}
+    run = observe(options) | {"replay": options.replay(bug)}
     data = json.dumps(run, separators=(",", ":")).replace("<", "\\u003c")
     return PAGE.read_text(encoding="utf-8").replace("RUN_AS_JSON", data)

@@ -1,6 +1,6 @@
 """Each planted bug is caught, by a seed or by a script, which without the bug is clean.
 
-If the stored seeds are stale, a test searches a bounded range. `make seeds` stores new ones.
+If the stored seeds are stale, a test searches a bounded range. `hunt.py` stores new ones.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from tests.search.sim.hunt import (
     stored,
 )
 from tests.search.sim.simulation import clean
+from tests.support.search_command import search_command
 
 SEEDS = stored()
 BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
@@ -33,11 +34,12 @@ def test_a_planted_bug_is_caught(bug: str) -> None:
     seeds = hunt(bug, SEEDS[bug], keep=1, search=SEARCH)
     assert seeds, (
         f"neither the seeds {SEEDS[bug]} nor those below {SEARCH} expose {bug}. Fix the checker, "
-        f"or search further: python -m tests.search.sim.hunt --search 1000 {bug}"
+        f"or search further: {search_command('sim.hunt', '--search', 1000, bug)}"
     )
     clean(*run_of(bug, seeds[0]))
     if seeds[0] not in SEEDS[bug]:
-        warnings.warn(f"stale seeds slow this test down: make seeds BUG={bug}", stacklevel=1)
+        remedy = search_command("sim.hunt", bug)
+        warnings.warn(f"stale seeds slow this test down: {remedy}", stacklevel=1)
 
 
 @pytest.mark.every_run

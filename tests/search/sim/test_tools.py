@@ -49,7 +49,8 @@ def test_a_failure_is_shrunk_to_a_line_that_fails_only_with_the_bug() -> None:
         with pytest.raises(Failure) as large:
             simulate(options)
         line = Shrinker(options, large.value).shrink().replay()
-        shrunk = Options.parse(shlex.split(line)[-1].removeprefix("OPTIONS="))
+        arguments = shlex.split(shlex.split(line)[-1].removeprefix("ARGS="))
+        shrunk = Options.parse(arguments[arguments.index("--options") + 1])
         with pytest.raises(Failure) as small:
             simulate(shrunk)
     assert small.value.kind == large.value.kind
@@ -79,8 +80,8 @@ def test_a_failing_run_is_drawn_up_to_its_failure() -> None:
 def test_many_seeds_go_on_after_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--first=7", "--seeds=3", "--jobs=1", "--bug=vote_not_persisted"]) == 1
     printed = capsys.readouterr().out
-    assert re.findall(r"SEED=(\d+) BUG=vote_not_persisted", printed) == ["7", "8", "9"]
-    assert "FIRST=10" in printed
+    assert re.findall(r"--seed (\d+) --bug vote_not_persisted", printed) == ["7", "8", "9"]
+    assert "--first 10" in printed
 
 
 @pytest.mark.parametrize(("missing", "rare"), [(0, []), (1, ["ServedSoon applied"])])

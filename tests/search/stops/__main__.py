@@ -1,4 +1,4 @@
-"""`python -m tests.search.stops`: stop random async bodies, and print the smallest that fail."""
+"""Stop random async bodies, and print the smallest that fail."""
 
 import argparse
 import logging

@@ -30,6 +30,7 @@ from tests.support.core.without_rejections import (
     outcomes_of,
     transactions_of,
 )
+from tests.support.search_command import search_command
 
 BATCHES = 60
 """The length of each log."""
@@ -79,7 +80,8 @@ def compare(seed: int) -> Counter[str]:
     try:
         history.run(BATCHES)
     except Exception as error:
-        error.add_note(f"Repeat it: python -m tests.search.differential --first {seed} --seeds 1")
+        command = search_command("differential", "--first", seed, "--seeds", 1)
+        error.add_note(f"Repeat it: {command}")
         raise
     return history.seen
 

@@ -15,7 +15,7 @@ bugs show that a difference would be noticed. It covers only the built-in machin
 rules, codecs or faulty machines.
 
 To run other seeds and count what occurs in them:
-`python -m tests.search.differential --first 1000 --seeds 200`.
+`make search NAME=differential ARGS="--first 1000 --seeds 200"`.
 """
 
 from collections import Counter
