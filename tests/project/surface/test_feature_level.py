@@ -49,7 +49,9 @@ async def large_frames(directory):
 
 @pytest.fixture
 def level_1(monkeypatch):
+    """Serve at level 1, in order to write the log of such a release."""
     monkeypatch.setattr(machine, "PROGRAM_LEVEL", 1)
+    monkeypatch.setattr("folkmoot.core.replica.replica.SERVING_LEVEL", 1)
     return monkeypatch
 
 
@@ -100,16 +102,3 @@ async def test_bulk_operations_are_bounded_by_the_frame(tmp_path):
         await cluster.map("m").set_many(MANY, ttl=600)
     async with large_frames(tmp_path) as cluster:
         assert await cluster.map("m").get_many(MANY) == MANY
-
-
-@pytest.mark.heavy
-@pytest.mark.real_time
-@pytest.mark.parametrize("exists", [False, True])
-async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists, tmp_path):
-    async with large_frames(tmp_path) as cluster:
-        values = cluster.map("m")
-        if exists:
-            await values.set("k", 1)
-        with pytest.raises(folkmoot.BadCommand, match="feature level 2"):
-            await values.set_many(MANY, ttl=600)
-        assert await values.size() == exists

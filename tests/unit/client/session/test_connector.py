@@ -887,6 +887,7 @@ def test_the_most_advanced_trial_replaces_a_lost_connection(is_welcomed):
     connector = client.core.connector
     older, newer = connector.trials.values()
     older.is_connected, newer.is_connected, older.node_id = True, is_welcomed, int(is_welcomed)
+    older.limits = dict(CAPABLE)
     client.lose()
     assert connector.current is older
     assert connector.failure_detector.due_at < client.now + MOST_S

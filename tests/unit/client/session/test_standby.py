@@ -166,11 +166,11 @@ def moved_over_the_standby(**told):
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
 def test_the_former_connection_is_a_standby_once_its_server_confirms(is_confirmed):
-    client, connector = moved_over_the_standby(detach=True)
+    client, connector = moved_over_the_standby()
     assert (client.trial_sent[-1][0], client.disconnects) == (FrameType.DETACH, [])
     frames = [(FrameType.KEPT, 0, pack([1, 30]))]
     if is_confirmed:
-        welcome = [PROTOCOL_VERSION, CLUSTER, 1, 2, "b:1", client.members]
+        welcome = [PROTOCOL_VERSION, CLUSTER, 1, 2, "b:1", client.members | CAPABLE]
         frames.append((FrameType.WELCOME, 0, pack(welcome)))
     client.core.received(1, frames, client.now)
     client.sent.clear()
@@ -224,7 +224,7 @@ def test_a_client_that_cannot_reach_the_leader_still_opens_a_standby():
 
 
 def test_a_former_connection_that_its_server_never_confirms_is_replaced():
-    client, connector = moved_over_the_standby(detach=True)
+    client, connector = moved_over_the_standby()
     client.receive(FrameType.KEPT, 1, 30)
     wait_for_trial(client)
     assert len(client.disconnects) == 1

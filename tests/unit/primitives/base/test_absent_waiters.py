@@ -7,7 +7,6 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.state import machine
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.testing import simulate
 from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
@@ -129,10 +128,8 @@ def test_a_stopped_waiter_is_skipped_and_waits_again(lifetime, kind, release_aft
     passed(path)
 
 
-@pytest.mark.parametrize(("level", "keep_place", "stays"), [(5, 0, 0), (5, 1, 1), (4, 0, 1)])
-def test_a_killed_waiter_of_a_lease(level, keep_place, stays, monkeypatch):
-    monkeypatch.setattr(machine, "PROGRAM_LEVEL", level)
-
+@pytest.mark.parametrize(("keep_place", "stays"), [(0, 0), (1, 1)])
+def test_a_killed_waiter_of_a_lease(keep_place, stays):
     async def program(simulation, cluster):
         await cluster.lock("x").acquire()
         await start_waiter(simulation, "lease", KINDS["lock"], keep_place=bool(keep_place))
@@ -160,10 +157,8 @@ def test_a_waiter_that_resumes_keeps_its_deadline(lifetime):
 
 @pytest.mark.rotating
 @pytest.mark.parametrize("lifetime", LIFETIMES)
-@pytest.mark.parametrize(("level", "is_free", "commands"), [(5, 1, 1), (5, 0, 2), (4, 0, 1)])
-def test_only_a_wait_at_level_5_costs_a_command(lifetime, level, is_free, commands, monkeypatch):
-    monkeypatch.setattr(machine, "PROGRAM_LEVEL", level)
-
+@pytest.mark.parametrize(("is_free", "commands"), [(1, 1), (0, 2)])
+def test_only_a_wait_costs_a_command(lifetime, is_free, commands):
     async def count(cluster, **how):
         before = cluster.client.core.pipeline.last_sequence
         await cluster.lock("free" if is_free else "x").acquire(**how)

@@ -8,7 +8,6 @@ import pytest
 import folkmoot
 from folkmoot.core.state.applying import entry_frame
 from folkmoot.primitives.base import options
-from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries
 from folkmoot.testing import simulate
 
@@ -158,19 +157,6 @@ async def test_invalid_expiries_change_nothing(simulation, cluster):
     with pytest.raises(folkmoot.UsageError, match="only one"):
         await codes.set("a", 1, ttl=1, expires_at=1)
     assert await codes.size() == 0
-
-
-@simulated
-async def test_expires_at_needs_level_3(simulation, cluster):
-    for _, node in simulation._nodes.values():
-        node.server.replica.multiplexer.levels = {"": 2}
-        node.server.replica.member_types.obstacle = lambda _: "a member runs an older release"
-    resource = cluster.map("m")._resource
-    sets = [(name, "a", b"") for name in ("set", "create", "replace", "get_and_set")]
-    for call in [*sets, ("set_many", {"a": b""}), ("touch", "a")]:
-        with pytest.raises(folkmoot.BadCommand, match="feature level 3"):
-            await resource.command(*call, EPOCH)
-        await resource.command(*call, 1000)
 
 
 @simulated

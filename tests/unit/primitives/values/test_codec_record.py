@@ -7,7 +7,6 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.state import machine
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 from folkmoot.primitives.values.stored_values import AmbiguousCodec, StoredCodec, choose_codec
@@ -264,17 +263,6 @@ def test_member_rejoins_in_the_recorded_codec():
             simulation.kill(process)
 
     simulate(main, seed=1)
-
-
-def test_nothing_is_recorded_below_level_3(monkeypatch):
-    async def program(app, other):
-        await app.map("m", codec="json").set("k", 4)
-        assert await other.codec_of("m") is None
-        with pytest.raises(folkmoot.BadCommand, match="feature level 3"):
-            await app.set_codec("m", "json")
-
-    monkeypatch.setattr(machine, "PROGRAM_LEVEL", 2)
-    two_clients(program)()
 
 
 def test_unlabelled_bytes_are_identified_or_reported():

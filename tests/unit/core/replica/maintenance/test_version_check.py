@@ -4,7 +4,7 @@ import pytest
 
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
-from folkmoot.core.replica.member_frames import DIGESTS_MAX, VERSION_DIGESTS
+from folkmoot.core.replica.member_frames import DIGESTS_MAX
 from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
 from tests.support.core.members import Members
 from tests.support.core.sample_machines import Account, Swapped
@@ -226,16 +226,3 @@ def test_older_member_that_is_known_to_differ_stops_nobody():
     restart(world, upgraded, Gated)
     next_round(world)
     assert machine(world, upgraded).paid == 5
-
-
-def test_member_of_an_earlier_release_is_sent_no_unknown_frame():
-    world = cluster()
-    pay(world)
-    upgraded, _ = followers(world)
-    sent = []
-    world.pass_on = lambda one: sent.append(one.frame_type) or [one]
-    for level in (3, 4):
-        assert VERSION_DIGESTS not in sent
-        world.leader.replica.peer_up(upgraded, {"types": {"": level, "account": 2}})
-        next_round(world)
-    assert VERSION_DIGESTS in sent

@@ -303,6 +303,6 @@ def test_a_welcome_must_be_of_who_was_called_and_tell_sound_machines() -> None:
     fields[5]["calls"] = {"map": {"set": []}}
     with pytest.raises(RemoteProtocolError, match="malformed limits, types or calls"):
         world[1].replica.peer_handshake.heard_welcome(NodeId(2), "p2:1", pack(fields))
-    del fields[5]["receipts"]
-    with pytest.raises(RemoteProtocolError, match="member 2 runs a release that is too old"):
+    fields[5] |= {"calls": {}, "types": {"": 8}}
+    with pytest.raises(RemoteProtocolError, match=r"member 2 runs a release before 0\.10\.0"):
         world[1].replica.peer_handshake.heard_welcome(NodeId(2), "p2:1", pack(fields))
