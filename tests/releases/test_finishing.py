@@ -14,6 +14,7 @@ from folkmoot.core.protocol.levels import PROGRAM_LEVEL, SERVING_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.state.machine import needs_level
+from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.server.storage.backups.rescue_folder import RescueFolder
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
@@ -147,12 +148,16 @@ async def test_a_call_is_resent_while_the_leader_raises_the_level(tmp_path, monk
 
 
 @pytest.mark.parametrize(("third", "why"), [([], "unreachable"), (["old"], "older release")])
-async def test_the_level_waits_for_every_member(tmp_path, third, why):
+async def test_the_level_waits_for_every_member(tmp_path, monkeypatch, third, why):
+    newest = MapMachine.commands["set"].function
+    monkeypatch.setattr(newest, "folkmoot_level", PROGRAM_LEVEL, raising=False)
     store = await old_store(tmp_path, 3)
     async with store.served("new", "new", *third) as (cluster, replica):
-        refusal = f"needs feature level {PROGRAM_LEVEL}, but member 3.*{why}|member 3 .*{why}"
-        with pytest.raises(folkmoot.BadCommand, match=refusal):
+        with pytest.raises(folkmoot.BadCommand, match="member 3"):
             await cluster.resource(NewNotes, "n").command("fancy", 0)
+        refusal = f"needs feature level {PROGRAM_LEVEL}, but member 3.*{why}"
+        with pytest.raises(folkmoot.BadCommand, match=refusal):
+            await cluster.map("m").set("k", 1)
         done = await finish(replica, "--timeout", "1")
         assert done.returncode != 0
         assert re.search(f"because member 3.*{why}", done.stderr.decode())
@@ -182,6 +187,7 @@ class Faulty(Notes):
 async def test_the_first_transaction_after_an_upgrade_gets_its_corrections(tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         announce_level(patch, 6)
+        patch.setattr("folkmoot.core.replica.replica.SERVING_LEVEL", 6)
         async with folkmoot.open(tmp_path) as cluster:
             await cluster.counter("runs").add()
 
