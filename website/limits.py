@@ -13,7 +13,13 @@ from folkmoot.primitives.coordination import barrier_machine, election_machine, 
 from folkmoot.primitives.data import counter_machine, id_generator_machine, list_machine
 from folkmoot.primitives.locking import lock_machine, rate_limiter_machine, semaphore_machine
 from folkmoot.primitives.maps import counter_map_machine, map_history, map_machine
-from folkmoot.primitives.messaging import queue_machine, topic_machine, worker_pool
+from folkmoot.primitives.messaging import (
+    queue_jobs,
+    queue_machine,
+    queue_queries,
+    topic_machine,
+    worker_pool,
+)
 from folkmoot.primitives.watching import range_waiters, subscription_table
 from website.tables import size, table
 
@@ -87,14 +93,14 @@ PRIMITIVES: dict[str, Rows] = {
         "Values that `delete()` removes in one atomic step": map_machine.CLEAR_KEYS_MAX,
     },
     "queue": {
-        f"`size=`, in jobs apart from dead letters (default {queue_machine.SIZE_DEFAULT:,})": (
-            queue_machine.SIZE_MAX
+        f"`size=`, in jobs apart from dead letters (default {queue_jobs.SIZE_DEFAULT:,})": (
+            queue_jobs.SIZE_MAX
         ),
-        "`dead_letters=`": queue_machine.DEAD_SETTING_MAX,
-        "Running jobs": queue_machine.DELIVERED_MAX,
+        "`dead_letters=`": queue_jobs.DEAD_SETTING_MAX,
+        "Running jobs": queue_jobs.DELIVERED_MAX,
         "Waiting consumers": waiting_machine.WAITERS_MAX,
         "`concurrency=` of one worker": worker_pool.CONCURRENCY_MAX,
-        "Jobs that `next()` returns": queue_machine.NEXT_MAX,
+        "Jobs that `next()` returns": queue_queries.NEXT_MAX,
         "`priority=`, positive or negative": queue_machine.PRIORITY_MAX,
     },
     "rate_limiter": {

@@ -256,7 +256,8 @@ def _block(entry: Entry) -> str:
             show_bases=issubclass(value, Exception) or folkmoot.Machine in value.__mro__[1:],
             show_if_no_docstring=_is_record(value) or issubclass(value, enum.Enum),
         )
-        if name in map(proxy_name, PRIMITIVES):  # source order would start with inherited members
+        # Source order would mix the members of these classes with those that they inherit.
+        if name in ("Cluster", *map(proxy_name, PRIMITIVES)):
             options["members_order"] = "alphabetical"
     return _directive(path, **options)
 

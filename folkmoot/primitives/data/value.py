@@ -14,8 +14,9 @@ from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
-from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
+from folkmoot.primitives.maps.map import _UNSET, _Unset
 from folkmoot.primitives.maps.map_types import Entry
+from folkmoot.primitives.maps.map_updates import MODIFY_ATTEMPTS, Deletion
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES, ValueView
 from folkmoot.primitives.watching.callbacks import Watchable

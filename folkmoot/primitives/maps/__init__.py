@@ -8,6 +8,7 @@ primitives, such as sets and trees, build on `MapMachine` and the `Mapped` proxy
 Reading order:
 
 * `map.py` states the guarantees, and `map_machine.py` implements the commands.
+* `map_updates.py`, `map_ranges.py` and `map_settings.py` have the methods that `Map` inherits.
 * `_map_compaction.py` explains which log entries a map needs in order to be restored.
 * `map_listing.py` and `map_watch.py` read ranges of keys and decode events.
 * `history_machine.py` and `map_replay.py` let a watch replay the changes that it missed.

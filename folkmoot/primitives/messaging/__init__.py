@@ -11,7 +11,8 @@ to another session, but an occurrence that has begun is not run again.
 Read the modules in this order:
 
 * `topic.py` and `topic_machine.py`, which are a good model for a new primitive.
-* `queue.py`, `queue_machine.py`, and `task.py`, which is the grant for one job.
+* `queue.py`, `queue_machine.py`, its state in `queue_jobs.py`, and `task.py`, which is the grant
+  for one job.
 * `schedule.py` and `schedule_machine.py`.
 * `job_loop.py`, which runs one job after another, and `worker_pool.py`, which supervises several
   loops. `separation.py` isolates a job that may be crashing its process.

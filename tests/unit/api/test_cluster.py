@@ -115,7 +115,7 @@ async def test_the_directory_lists_and_deletes() -> None:
 
 
 async def test_the_directory_is_read_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.api.cluster._PAGE", 2)
+    monkeypatch.setattr("folkmoot.api.cluster_resources._PAGE", 2)
     async with folkmoot.open("memory://") as cluster:
         for name in "edcba":
             await cluster.counter(name).add(1)
@@ -134,7 +134,7 @@ async def test_a_timeout_is_that_of_the_whole_call() -> None:
         network.delay("server", "client", 0.4)
         begun = anyio.current_time()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("folkmoot.api.cluster._PAGE", 1)
+            patch.setattr("folkmoot.api.cluster_resources._PAGE", 1)
             with pytest.raises(folkmoot.OperationTimeout):
                 await cluster.resources(timeout=1)
         assert anyio.current_time() - begun == pytest.approx(1)

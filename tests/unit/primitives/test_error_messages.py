@@ -10,10 +10,11 @@ import folkmoot
 from folkmoot.core import errors
 from folkmoot.core.diagnostics.server_texts import reword
 from folkmoot.primitives.locking.lock_machine import LockMachine
-from folkmoot.primitives.messaging import queue_machine
+from folkmoot.primitives.messaging import queue_jobs
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness
 from tests import ROOT
+from tests.support.low_bounds import set_bound
 
 
 @contextmanager
@@ -49,7 +50,7 @@ async def test_data_errors_name_the_resource(cluster):
 
 
 async def test_limit_errors_name_the_limit(monkeypatch):
-    monkeypatch.setattr(queue_machine, "DELIVERED_MAX", 1)
+    set_bound(monkeypatch, queue_jobs, "DELIVERED_MAX", 1)
     async with folkmoot.open("memory://") as cluster:
         queue = cluster.queue("q", size=2)
         await queue.put(1)

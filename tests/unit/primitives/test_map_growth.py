@@ -6,6 +6,7 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.data import multi_map_machine
+from folkmoot.primitives.maps.map_ranges import MapRanges
 from tests.support.primitives.simulated import run
 
 
@@ -20,7 +21,7 @@ def test_a_path_that_is_too_long_leaves_no_parents():
 
 def test_multi_map_keys_lists_no_pairs(monkeypatch):
     monkeypatch.setattr(multi_map_machine, "PAGE_KEYS_MAX", 2)
-    monkeypatch.delattr(folkmoot.Map, "keys")
+    monkeypatch.delattr(MapRanges, "keys")
 
     async def program(a, b):
         tags, keys = a.multi_map("m"), ["", "a", "a\1", "ab", "b"]
@@ -42,7 +43,7 @@ def test_pick_lists_a_service_only_after_it_changes(monkeypatch):
             assert await picked() == await picked() == {"x", "y"}
             async with services.register("s/other", "z"):
                 with monkeypatch.context() as patch:
-                    patch.delattr(folkmoot.Map, "items")
+                    patch.delattr(MapRanges, "items")
                     assert await picked() == {"x", "y"}
             await first.set_healthy(False)
             assert await picked() == {"y"}

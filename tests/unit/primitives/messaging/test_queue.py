@@ -7,9 +7,10 @@ import pytest
 
 import folkmoot
 from folkmoot.core.errors import LimitExceeded
-from folkmoot.primitives.messaging import queue_machine
+from folkmoot.primitives.messaging import queue_jobs
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
+from tests.support.low_bounds import set_bound
 from tests.support.primitives.simulated import simulate_process
 
 
@@ -39,7 +40,7 @@ def test_dead_letters_count_towards_the_size_only_when_retried() -> None:
 
 
 def test_the_oldest_dead_letter_is_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
+    set_bound(monkeypatch, queue_jobs, "DEAD_MAX", 2)
     harness = queue(3)
     harness.version = 3  # the last one with a default limit
     bury(harness, 3)
@@ -49,7 +50,7 @@ def test_the_oldest_dead_letter_is_dropped_at_the_limit(monkeypatch: pytest.Monk
 def test_a_waiting_worker_gets_a_job_when_running_jobs_fall_below_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(queue_machine, "DELIVERED_MAX", 1)
+    set_bound(monkeypatch, queue_jobs, "DELIVERED_MAX", 1)
     harness = queue(0)
     harness.command(1, "take", 1)
     harness.command(2, "take", 1)
@@ -166,7 +167,7 @@ def test_workers_that_die_together_do_not_use_up_an_item() -> None:
 def test_many_deliveries_to_one_session_come_without_their_values() -> None:
     """Reproduces a sound session that was ended, as it could not keep so many bytes of events."""
     harness = MachineHarness(QueueMachine, thorough=False)
-    for request in range(1, queue_machine.INLINE_COUNT_MAX + 2):
+    for request in range(1, queue_jobs.INLINE_COUNT_MAX + 2):
         harness.command(1, "take", request)
         harness.command(2, "put", b"x")
     assert [one.payload[2][3] for one in harness.take()][-2:] == [b"x", None]

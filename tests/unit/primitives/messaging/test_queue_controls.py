@@ -5,10 +5,11 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.primitives.messaging import queue_machine
+from folkmoot.primitives.messaging import queue_jobs
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.server.reports import queues
 from folkmoot.testing import MachineHarness
+from tests.support.low_bounds import set_bound
 
 
 @pytest.fixture
@@ -19,8 +20,8 @@ async def cluster():
 
 @pytest.fixture
 def _few_dead_letters(monkeypatch):
-    monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
-    monkeypatch.setattr(queue_machine, "DEAD_SETTING_MAX", 4)
+    set_bound(monkeypatch, queue_jobs, "DEAD_MAX", 2)
+    set_bound(monkeypatch, queue_jobs, "DEAD_SETTING_MAX", 4)
     monkeypatch.setattr(queues, "DEAD_WARNED", 2)
     monkeypatch.setattr(queues, "DEAD_REFUSED", 4)
 

@@ -7,7 +7,7 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.messaging import separation
-from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.queue_queries import QueueQueries
 from folkmoot.testing import simulate
 
 
@@ -147,7 +147,7 @@ def test_a_suspect_waits_in_the_queue_for_a_running_job(event, starts, monkeypat
         await queue.put(6)
         async with queue.worker(job, concurrency=2):
             if event == "old server":
-                monkeypatch.setattr(QueueMachine, "folkmoot_losses", "unknown_query")
+                monkeypatch.setattr(QueueQueries, "folkmoot_losses", "unknown_query")
             await anyio.sleep(1)
             await lease.revoke()
             await queue.put(1)
