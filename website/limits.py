@@ -40,7 +40,7 @@ _LOCK: Rows = {
     "Waiters that `describe()` lists": grant_machine.PARTIES_LISTED_MAX,
     "`label=`": size(_bound(grant_machine.Label)),
 }
-_BARRIER: Rows = {"`parties=`": _bound(barrier_machine.Parties)}
+_BARRIER: Rows = {"`parties=`": _bound(barrier_machine.SETTINGS["parties"])}
 _EXTENSION = get_type_hints(list_machine.ListMachine.insert, include_extras=True)["values"]
 
 PRIMITIVES: dict[str, Rows] = {

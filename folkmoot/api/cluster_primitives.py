@@ -21,10 +21,13 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.public_names import is_ours
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.types import Duration
+from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import Form, TypeForm
+from folkmoot.primitives.base.settings import to_stored
 from folkmoot.primitives.coordination.barrier import Barrier
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
 from folkmoot.primitives.coordination.election import Election
 from folkmoot.primitives.coordination.group import Group
 from folkmoot.primitives.coordination.latch import Latch
@@ -38,14 +41,17 @@ from folkmoot.primitives.data.set import Set
 from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.value import Value
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.locking.rate_limiter import RateLimiter, quota_config
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
 from folkmoot.primitives.locking.semaphore import Semaphore
+from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 from folkmoot.primitives.maps.counter_map import CounterMap
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.maps.map_settings import creation_config
 from folkmoot.primitives.maps.sorted_map import SortedMap
 from folkmoot.primitives.messaging.queue import Queue
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.schedule import Schedule
 from folkmoot.primitives.messaging.topic import Topic, TopicRetention
 from folkmoot.primitives.values.encoding import ResourceCodec
@@ -122,7 +128,7 @@ class ClusterPrimitives:
             lock_delay: Seconds to delay the next grant after a holder is lost. A normal release is
                 not delayed.
         """
-        config = Lock.configuration(lock_delay)
+        config = to_stored(LockMachine, lock_delay=lock_delay)
         return Lock(self._builtin(name, "lock", config=config))
 
     def read_write_lock(self, name: str) -> ReadWriteLock:
@@ -141,7 +147,7 @@ class ClusterPrimitives:
             permits: The most permits that may be held when this object's requests are granted. By
                 default, the number that a request last carried, or 1.
         """
-        config = Semaphore.configuration(permits)
+        config = to_stored(SemaphoreMachine, permits=permits)
         return Semaphore(self._builtin(name, "semaphore", config=config))
 
     @overload
@@ -198,7 +204,7 @@ class ClusterPrimitives:
             name: The resource's name.
             parties: Number of parties in each round.
         """
-        config = Barrier.configuration(parties)
+        config = to_stored(BarrierMachine, parties=integer(parties, "parties", 1))
         return Barrier(self._builtin(name, "barrier", config=config))
 
     def double_barrier(self, name: str, *, parties: int) -> DoubleBarrier:
@@ -208,7 +214,7 @@ class ClusterPrimitives:
             name: The resource's name.
             parties: Number of parties in each round.
         """
-        config = DoubleBarrier.configuration(parties)
+        config = to_stored(DoubleBarrierMachine, parties=integer(parties, "parties", 1))
         return DoubleBarrier(self._builtin(name, "double_barrier", config=config))
 
     @overload
@@ -507,7 +513,7 @@ class ClusterPrimitives:
             retry_delay: Seconds before a job that this client failed is delivered again. It
                 doubles with each attempt.
         """
-        config = Queue.configuration(size, attempts, dead_letters)
+        config = to_stored(QueueMachine, size=size, attempts=attempts, dead_letters=dead_letters)
         resource = self._builtin(name, "queue", config=config)
         return Queue(resource, type, codec=_bound(resource, codec), retry_delay=retry_delay)
 

@@ -53,17 +53,30 @@ def _bounds(text: str) -> tuple[int | None, ...] | None:
     return tuple(None if _is_none(end) else parse_integer(end) for end in text.split(","))
 
 
-PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
-    "counter": {"bounds": _bounds},
-    "lock": {"lock_delay": parse_duration},
-    "map": {"history": parse_integer, "history_bytes": parse_size},
-    "queue": {"size": parse_integer, "attempts": parse_integer, "dead_letters": parse_integer},
-    "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": parse_integer},
-    "semaphore": {"permits": parse_integer},
-    "sorted_map": {"history": parse_integer, "history_bytes": parse_size},
-    "topic": {"count": parse_integer, "bytes": parse_size, "age": _age},
+TYPES = "counter", "lock", "map", "queue", "rate_limiter", "semaphore", "sorted_map", "topic"
+"""The types that have `configure()`. The list spares `--help` the import of their machines."""
+_Parser = Callable[[str], object]
+_BY_UNIT: dict[str, _Parser] = {
+    "count": parse_integer,
+    "bytes": parse_size,
+    "seconds": parse_duration,
 }
-"""For each type, the keyword arguments of its `configure()`."""
+_BY_NAME: dict[str, _Parser] = {"rate": _rate, "age": _age}
+
+
+def parsers_of(kind: str) -> dict[str, _Parser]:
+    """Return a parser for each keyword argument of a type's `configure()`."""
+    from folkmoot.primitives import BUILTIN_MACHINES
+    from folkmoot.primitives.base.settings import settings_of
+
+    if kind == "counter":  # one argument holds both of its settings
+        return {"bounds": _bounds}
+    machine = next(one for one in BUILTIN_MACHINES if one.type_name == kind)
+    return {
+        name: _BY_NAME.get(name, _BY_UNIT[setting.unit])
+        for name, setting in settings_of(machine).items()
+        if not setting.is_fixed
+    }
 
 
 @click.command(cls=CliCommand)
@@ -72,7 +85,7 @@ PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
 @click.option(
     "--type",
     "kind",
-    type=click.Choice(list(PARSERS)),
+    type=click.Choice(TYPES),
     metavar="TYPE",
     help="Create the resource with this type if it does not exist.",
 )
@@ -143,16 +156,16 @@ async def _open(
     if kind not in (None, info.type_name):
         raise UsageError(f"{name!r} has type {info.type_name}, not {kind}: check the name")
     kind = info.type_name
-    if kind not in PARSERS:
-        raise UsageError(f"{name!r} has type {kind}; configurable types are {', '.join(PARSERS)}")
+    if kind not in TYPES:
+        raise UsageError(f"{name!r} has type {kind}; configurable types are {', '.join(TYPES)}")
     # Omitted settings must survive if the resource is removed as idle in the meantime.
-    config = info.config if len(PARSERS[kind]) > 1 else {}
+    config = info.config if len(parsers_of(kind)) > 1 else {}
     resource = cluster.client.resource(name, kind, info.type_version, config)
     return getattr(folkmoot, proxy_name(kind))(resource), _parse(kind, assignments)
 
 
 def _parse(kind: str, assignments: Sequence[str]) -> dict[str, object]:
-    return parse_assignments(PARSERS[kind], assignments, f"a {kind}")
+    return parse_assignments(parsers_of(kind), assignments, f"a {kind}")
 
 
 def parse_assignments(

@@ -10,7 +10,7 @@ import click
 from folkmoot.cli.common.argument_types import NAME, Number
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.cli.contents.configure import PARSERS, parse_assignments, parse_integer
+from folkmoot.cli.contents.configure import parse_assignments, parse_integer, parsers_of
 from folkmoot.core.errors import ConfigError, RateLimited, UsageError
 from folkmoot.core.util.parsing import parse_duration
 
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
     from folkmoot.primitives.locking.allowance import Allowance
     from folkmoot.primitives.locking.rate_limiter import RateLimiter
 
-_LIMIT: dict[str, Callable[[str], object]] = {
-    **PARSERS["rate_limiter"],
+_QUOTA: dict[str, Callable[[str], object]] = {
     "window": lambda text: text if text in ("day", "month") else parse_duration(text),
     "timezone": str,
 }
-_SETTINGS = {
-    "get": _LIMIT,
-    "take": {**_LIMIT, "count": parse_integer},
-    "refund": {**_LIMIT, "count": parse_integer, "receipt": parse_integer},
+_ACTIONS: dict[str, dict[str, Callable[[str], object]]] = {
+    "get": _QUOTA,
+    "take": {**_QUOTA, "count": parse_integer},
+    "refund": {**_QUOTA, "count": parse_integer, "receipt": parse_integer},
 }
+"""What each action accepts besides the arguments of the limiter's `configure()`."""
 _Request = tuple["RateLimiter", dict[str, Any]]
 
 
 @click.command(cls=CliCommand)
-@click.argument("action", type=click.Choice(list(_SETTINGS)))
+@click.argument("action", type=click.Choice(list(_ACTIONS)))
 @click.argument("name", type=NAME)
 @click.argument("words", nargs=-1, metavar="SETTING=VALUE... [NAME SETTING=VALUE...]...")
 @click.option(
@@ -95,7 +95,8 @@ def _parse(action: str, name: str, words: Sequence[str]) -> list[tuple[str, dict
     required = ["rate", "count", "receipt"] if action == "refund" else ["rate"]
     limits = []
     for one, assignments in groups:
-        settings = parse_assignments(_SETTINGS[action], assignments, f"`limiter {action}`")
+        parsers = parsers_of("rate_limiter") | _ACTIONS[action]
+        settings = parse_assignments(parsers, assignments, f"`limiter {action}`")
         if missing := [f"{setting}=" for setting in required if setting not in settings]:
             raise UsageError(f"{one!r} lacks {' and '.join(missing)}: pass that after the name")
         limits.append((one, settings))
@@ -103,7 +104,8 @@ def _parse(action: str, name: str, words: Sequence[str]) -> list[tuple[str, dict
 
 
 def _open(cluster: Cluster, name: str, settings: dict[str, Any]) -> _Request:
-    limit = {setting: value for setting, value in settings.items() if setting in _LIMIT}
+    known = parsers_of("rate_limiter") | _QUOTA
+    limit = {setting: value for setting, value in settings.items() if setting in known}
     try:
         return cluster.rate_limiter(name, **limit), settings
     except ConfigError as error:  # an argument is wrong, not the configuration file

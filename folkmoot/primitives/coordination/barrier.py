@@ -15,7 +15,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import BarrierBroken
 from folkmoot.core.public_names import publish
-from folkmoot.core.types import Duration, integer
+from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine, BarrierState
@@ -69,13 +69,6 @@ class Barrier(Waiting, Watchable):
 
     A barrier allows 10,000 waiters.
     """
-
-    @staticmethod
-    def configuration(parties: int) -> dict[str, int]:
-        """Validate `parties`, and return the configuration for a new barrier's machine."""
-        config = {"parties": integer(parties, "parties", 1)}
-        BarrierMachine(config)
-        return config
 
     async def wait(self, *, timeout: Duration | None = None) -> int:
         """Wait until all parties have arrived.

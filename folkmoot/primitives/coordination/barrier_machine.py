@@ -15,14 +15,15 @@ Invariants: there are always fewer waiters than `parties`, and none while the ba
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar
+from typing import Any, ClassVar
 
 from folkmoot.core.errors import BarrierBroken, ConditionFailed
 from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, query
+from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.waiting_machine import WAITERS_MAX, WaitersState, WaitingMachine
 
-Parties = Annotated[int, Between(1, WAITERS_MAX)]
+SETTINGS = SettingTable(parties=Setting(Between(1, WAITERS_MAX), default=1))
 
 
 def other_parties(present: int, wanted: int) -> ConditionFailed:
@@ -49,12 +50,12 @@ class BarrierMachine(WaitingMachine):
 
     type_name = "barrier"
     can_be_tried = True
-    configuration: ClassVar[Mapping[str, Any]] = {"parties": Parties}
+    configuration: ClassVar[Mapping[str, Any]] = SETTINGS
     folkmoot_limited = frozenset({"wait"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._parties: int = config.get("parties", 1)
+        self._parties: int = SETTINGS.with_defaults(config)["parties"]
         self._is_broken = False
 
     @command

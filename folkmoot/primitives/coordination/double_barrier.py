@@ -22,7 +22,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.errors import NotHeld, SessionEnded
 from folkmoot.core.public_names import publish
-from folkmoot.core.types import Duration, integer
+from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.double_barrier_machine import (
@@ -95,13 +95,6 @@ class DoubleBarrier(Waiting, Watchable):
     """
 
     _abandon = DoubleBarrierMachine.abandon
-
-    @staticmethod
-    def configuration(parties: int) -> dict[str, int]:
-        """Validate `parties`, and return the configuration for a new double barrier's machine."""
-        config = {"parties": integer(parties, "parties", 1)}
-        DoubleBarrierMachine(config)
-        return config
 
     async def enter(self, *, timeout: Duration | None = None) -> None:
         """Wait until all parties have arrived, then enter.

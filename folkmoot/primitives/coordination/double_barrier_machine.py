@@ -27,7 +27,7 @@ from folkmoot.core.errors import NotHeld
 from folkmoot.core.state.contract.signature import Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
 from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachine
-from folkmoot.primitives.coordination.barrier_machine import Parties, other_parties
+from folkmoot.primitives.coordination.barrier_machine import SETTINGS, other_parties
 
 
 class DoubleBarrierState(WaitersState):
@@ -46,12 +46,12 @@ class DoubleBarrierMachine(WaitingMachine):
 
     type_name = "double_barrier"
     can_be_tried = True
-    configuration: ClassVar[Mapping[str, Any]] = {"parties": Parties}
+    configuration: ClassVar[Mapping[str, Any]] = SETTINGS
     folkmoot_limited = frozenset({"enter"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._parties: int = config.get("parties", 1)
+        self._parties: int = SETTINGS.with_defaults(config)["parties"]
         self._inside: dict[int, dict[int, None]] = {}
         """The parties inside, by session and then by the request number of their `enter`."""
         self._left: dict[int, dict[int, int]] = {}

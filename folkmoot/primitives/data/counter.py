@@ -23,7 +23,7 @@ from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.settings import Configurable, read_settings, write_settings
+from folkmoot.primitives.base.settings import Configurable, write_settings
 from folkmoot.primitives.base.waiting import Waiting
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
 from folkmoot.primitives.watching.callbacks import Watchable
@@ -268,7 +268,7 @@ class Counter(Waiting, Configurable, Watchable):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        config = await read_settings(self._read, options)
+        config = await self._read_settings(CounterMachine, options)
         return {"bounds": (config.get("low"), config.get("high"))}
 
     async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:

@@ -29,6 +29,7 @@ from folkmoot.core.errors import ConfigError, OutOfBounds
 from folkmoot.core.protocol.arguments import ARGUMENTS_LEVEL
 from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
+from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import LISTED_MAX, WaitingMachine
 from folkmoot.primitives.watching.range_waiters import RangeWaiter, Waiters
@@ -36,6 +37,15 @@ from folkmoot.primitives.watching.range_waiters import RangeWaiter, Waiters
 INT_MIN = -(1 << 63)
 INT_MAX = (1 << 63) - 1
 Integer = Annotated[int, Between(INT_MIN, INT_MAX)]
+SETTINGS = SettingTable(
+    low=Setting(Between(INT_MIN, INT_MAX), default=INT_MIN),
+    high=Setting(Between(INT_MIN, INT_MAX), default=INT_MAX),
+)
+
+
+def _bounds(config: Mapping[str, int]) -> tuple[int, int]:
+    settings = SETTINGS.with_defaults(config)
+    return settings["low"], settings["high"]
 
 
 class CounterState(TypedDict):
@@ -63,14 +73,13 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
 
     type_name = "counter"
     can_be_tried = True
-    configuration: ClassVar[Mapping[str, Any]] = {"low": Integer, "high": Integer}
+    configuration: ClassVar[Mapping[str, Any]] = SETTINGS
     folkmoot_limited = frozenset({"add", "set", "compare_and_set", "wait_for"})
     folkmoot_has_one_limit = True
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._low: int = config.get("low", INT_MIN)
-        self._high: int = config.get("high", INT_MAX)
+        self._low, self._high = _bounds(config)
         if self._low > self._high:
             raise ConfigError(f"bounds ({self._low}, {self._high}): the lower one comes first")
         self._initial: int = min(max(0, self._low), self._high)
@@ -172,7 +181,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Adopt the bounds in `config`, and reindex the waiters for them."""
-        self._low, self._high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        self._low, self._high = _bounds(config)
         self._index_waiters()
 
     def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
@@ -191,7 +200,7 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         Below `ARGUMENTS_LEVEL`, raise OutOfBounds if the bounds exclude the current value.
         """
         config = self.folkmoot_validate(CounterMachine, changes)
-        low, high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        low, high = _bounds(config)
         if not low <= self._value <= high and context.folkmoot_level < ARGUMENTS_LEVEL:
             raise OutOfBounds(
                 f"the value {self._value} is outside the new bounds {low} to {high}: "

@@ -47,6 +47,7 @@ from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExc
 from folkmoot.core.state.contract import signature
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Size
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
+from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.locking._meters import SCALE, Bucket, Meters, Moment, Window
 from folkmoot.primitives.locking._permit_queue import PermitQueue
@@ -55,7 +56,13 @@ COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
 Amount = Annotated[int, Between(0, COUNT_MAX)]
 PERIOD_MAX_MS = 1 << 40
-Period = Annotated[int, Between(1, PERIOD_MAX_MS)]
+SETTINGS = SettingTable(
+    rate=Setting(Between(1, COUNT_MAX), default=1),
+    per=Setting(Between(1, PERIOD_MAX_MS), default=1000, unit="seconds"),
+    burst=Setting(Between(1, COUNT_MAX)),
+    window=Setting(Between(1, PERIOD_MAX_MS), unit="seconds", is_fixed=True),
+    calendar=Setting(Size(128, 1), is_fixed=True),
+)
 Boundaries = Annotated[list[Annotated[int, Between(0, 1 << 48)]], signature.Count(8)]
 """For a calendar, the Unix times in ms at which the windows around the client's time begin."""
 Status = tuple[int, int, int]
@@ -97,13 +104,7 @@ class RateLimiterMachine(ConfigurableMachine):
 
     type_name = "rate_limiter"
     can_be_tried = True
-    configuration: ClassVar[Mapping[str, Any]] = {
-        "rate": Count,
-        "per_ms": Period,
-        "burst": Count,
-        "window_ms": Period,
-        "calendar": Annotated[str, Size(128, 1)],
-    }
+    configuration: ClassVar[Mapping[str, Any]] = SETTINGS
     folkmoot_limited = frozenset(
         {"acquire", "enqueue", "folkmoot_acquire", "folkmoot_enqueue", "folkmoot_refund"}
     )
@@ -281,11 +282,12 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def folkmoot_load_config(self, config: Mapping[str, Any]) -> None:
         """Load valid settings."""
-        self._rate: int = config.get("rate", 1)
-        self._per: int = config.get("per_ms", 1000) * SCALE
-        self._burst: int = config.get("burst", self._rate)
-        self._window_ms: int = config.get("window_ms", 0)
-        self._calendar: str = config.get("calendar", "")
+        settings = SETTINGS.with_defaults(config)
+        self._rate: int = settings["rate"]
+        self._per: int = settings["per_ms"] * SCALE
+        self._burst: int = settings["burst"] or self._rate
+        self._window_ms: int = settings["window_ms"] or 0
+        self._calendar: str = settings["calendar"] or ""
         self._quota = self._calendar or (f"{self._window_ms} ms" if self._window_ms else "")
         """The name of the quota's meter, or "" if the limiter is not a quota."""
 

@@ -28,10 +28,12 @@ from folkmoot.core.state.contract.signature import Between, Milliseconds, Reques
 from folkmoot.core.state.machine import Context, command, frees, operates
 from folkmoot.primitives.base.grant_machine import RESIZED, Label, SharedMachine
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue
+from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 
 PERMITS_MAX = 1 << 31
 Permits = Annotated[int, Between(1, PERMITS_MAX)]
+SETTINGS = SettingTable(permits=Setting(Between(1, PERMITS_MAX), default=1))
 
 
 class _PermitQueue(GrantQueue):
@@ -50,12 +52,12 @@ class SemaphoreMachine(SharedMachine, ConfigurableMachine):
     type_version = 2
     """From version 2, an unused semaphore is kept after any resize, even to its original size."""
     can_be_tried = True
-    configuration: ClassVar[Mapping[str, Any]] = {"permits": Permits}
+    configuration: ClassVar[Mapping[str, Any]] = SETTINGS
     folkmoot_limited = frozenset({"acquire", "drain"})
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._permits = self._grants.size = config.get("permits", 1)
+        self._permits = self._grants.size = SETTINGS.with_defaults(config)["permits"]
 
     def queue(self, size: int) -> GrantQueue:
         """Return a new queue of claims."""

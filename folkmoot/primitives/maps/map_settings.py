@@ -8,27 +8,15 @@ from folkmoot.core.errors import (
     ConfigError,
     UsageError,
 )
-from folkmoot.core.types import Duration, plain_scalar
+from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import (
     ReadOptions,
 )
-from folkmoot.primitives.base.settings import Configurable, read_settings, write_settings
+from folkmoot.primitives.base.settings import Configurable, to_stored
 from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from folkmoot.primitives.maps.map_machine import (
     MapMachine,
 )
-
-
-def history_config(
-    *, history: int | None = None, history_bytes: int | None = None
-) -> dict[str, int]:
-    """Return the history settings that are not None. Raises ConfigError for an invalid one."""
-    given = {"history": history, "history_bytes": history_bytes}
-    config = {name: plain_scalar(value) for name, value in given.items() if value is not None}
-    for name, value in config.items():
-        if wrong := MapMachine.folkmoot_settings[name].fault(value):
-            raise ConfigError(f"{name} of a map {wrong}")
-    return config
 
 
 def creation_config(history: int | None, history_bytes: int | None) -> dict[str, int]:
@@ -40,7 +28,7 @@ def creation_config(history: int | None, history_bytes: int | None) -> dict[str,
     """
     if history is history_bytes is None:
         return {}
-    config = history_config(history=history, history_bytes=history_bytes)
+    config = to_stored(MapMachine, history=history, history_bytes=history_bytes)
     if history is None:
         raise ConfigError(
             f"history_bytes={history_bytes} only limits a map's history: pass history=N too"
@@ -78,8 +66,7 @@ class MapSettings(Configurable):
             timeout: Seconds to wait for the response. `None` uses `client.operation_timeout_s`.
         """
         self._check_has_settings()
-        changes = history_config(history=history, history_bytes=history_bytes)
-        await write_settings(self._resource, changes, timeout)
+        await self._configure(MapMachine, timeout, history=history, history_bytes=history_bytes)
 
     async def reset_settings(self, *, timeout: Duration | None = None) -> None:
         """Undo `configure()`, so that the arguments of each caller apply again.
@@ -97,7 +84,7 @@ class MapSettings(Configurable):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         self._check_has_settings()
-        return await read_settings(self._read, options)
+        return await self._read_settings(MapMachine, options)
 
     def _check_has_settings(self) -> None:
         if self._resource.type_name not in HISTORY_TYPES:

@@ -12,6 +12,7 @@ from typing import Any
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import LimitExceeded, NotHeld
+from folkmoot.core.state.contract.signature import Between
 from folkmoot.core.state.journal import DEAD_PILE, DROPPED, EXPIRED_JOB
 from folkmoot.core.state.machine import (
     Context,
@@ -26,6 +27,7 @@ from folkmoot.primitives.base.grant_queue import (
     tell_lease_of_release,
     tell_of_grant,
 )
+from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._earlier_attempts import EarlierAttempts
@@ -33,6 +35,7 @@ from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
 
 SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
 ATTEMPTS_DEFAULT = 10
+ATTEMPTS_MAX = 1 << 30
 DEAD_MAX = 10_000
 """Without the `dead_letters` setting, the number of dead letters from which the leader warns.
 
@@ -42,6 +45,11 @@ DEAD_SETTING_MAX = 100_000
 """The highest `dead_letters` setting, and the number of dead letters at which a queue without that
 setting refuses new jobs. Each compaction copies the reasons of all dead letters.
 """
+SETTINGS = SettingTable(
+    size=Setting(Between(1, SIZE_MAX), default=SIZE_DEFAULT),
+    attempts=Setting(Between(0, ATTEMPTS_MAX), default=ATTEMPTS_DEFAULT),
+    dead_letters=Setting(Between(1, DEAD_SETTING_MAX)),
+)
 DELIVERED_MAX = 10_000
 """Maximum number of jobs that one queue can have in progress at once."""
 INLINE_BYTES_MAX = 2048
@@ -82,9 +90,10 @@ class QueueJobs(ConfigurableMachine):
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._size: int = config.get("size", SIZE_DEFAULT)
-        self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
-        self._dead_setting: int | None = config.get("dead_letters")
+        settings = SETTINGS.with_defaults(config)
+        self._size: int = settings["size"]
+        self._attempts: int = settings["attempts"]
+        self._dead_setting: int | None = settings["dead_letters"]
         self._limits = self._size, self._attempts
         self._earlier = EarlierAttempts()
         self._items: MutableMapping[int, Item] = {}

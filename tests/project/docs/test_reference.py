@@ -102,7 +102,7 @@ async def test_internal_members_exist_but_are_not_listed():
         async with lock as grant, queue.take() as task, lock.watch() as watch:
             for value, public, hidden in [
                 (cluster, "lock", "again"),
-                (lock, "hold", "configuration"),
+                (cluster.counter("counter"), "add", "configuration"),
                 (grant, "check", "body_ended"),
                 (task, "fail", "load"),
                 (task, "token", "guard"),

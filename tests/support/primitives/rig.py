@@ -13,9 +13,11 @@ import anyio.lowlevel
 
 from folkmoot.client.client import Client, ResourceHandle
 from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.primitives.base.settings import to_stored
 from folkmoot.primitives.coordination.election import Election
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.transport.memory import MemoryTransport
@@ -89,7 +91,7 @@ async def holder_and_waiters(any_lock: Lock) -> tuple[str | None, list[str]]:
 
 
 def lock(client: Client, name: str = "l", **config: float) -> Lock:
-    return Lock(kept(client.resource(name, "lock", 1, Lock.configuration(**config))))
+    return Lock(kept(client.resource(name, "lock", 1, to_stored(LockMachine, **config))))
 
 
 def election(client: Client, name: str = "e") -> Election[str]:

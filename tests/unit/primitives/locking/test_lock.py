@@ -23,7 +23,9 @@ from folkmoot.core.errors import (
     UsageError,
     WouldBlock,
 )
+from folkmoot.primitives.base.settings import to_stored
 from folkmoot.primitives.locking.lock import Granted, Lock, Lost, Released
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.watching.watch import Resync
 from tests.support.primitives.rig import holder_and_waiters, lock, rig
 
@@ -320,11 +322,11 @@ async def test_the_type_and_the_configuration_are_checked(rigged) -> None:
     with pytest.raises(ResourceTypeError):
         await lock(client, "n").acquire()
     with pytest.raises(ConfigError):
-        Lock.configuration(lock_delay=90_000)
+        to_stored(LockMachine, lock_delay=90_000)
     with pytest.raises(UsageError, match="lock_delay=-1"):
-        Lock.configuration(lock_delay=-1)
-    assert Lock.configuration(lock_delay=0.5) == {"lock_delay_ms": 500}
-    assert Lock.configuration() == {}
+        to_stored(LockMachine, lock_delay=-1)
+    assert to_stored(LockMachine, lock_delay=0.5) == {"lock_delay_ms": 500}
+    assert to_stored(LockMachine) == {}
 
 
 async def test_closing_the_client_ends_blocks_and_waits() -> None:

@@ -21,6 +21,7 @@ from folkmoot.core.errors import (
     WouldBlock,
 )
 from folkmoot.primitives.base.grant_proxy import Freed, Taken
+from folkmoot.primitives.base.settings import to_stored
 from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 from folkmoot.primitives.maps.map import Map
@@ -30,7 +31,7 @@ from tests.support.primitives.rig import kept, rig
 
 
 def semaphore(client: Client, permits: int = 1, name: str = "s") -> Semaphore:
-    config = Semaphore.configuration(permits)
+    config = to_stored(SemaphoreMachine, permits=permits)
     return Semaphore(kept(client.resource(name, "semaphore", 1, config)))
 
 
@@ -172,7 +173,7 @@ async def test_invalid_semaphore_calls_are_refused(rigged) -> None:
         with pytest.raises(UsageError):
             await mine.acquire(permits)  # type: ignore[arg-type]
     with pytest.raises(ConfigError):
-        Semaphore.configuration(1 << 40)
+        to_stored(SemaphoreMachine, permits=1 << 40)
     with pytest.raises(UsageError):
         await mine.resize(-1)
     grant = await mine.acquire()
