@@ -16,6 +16,7 @@ from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import BarrierBroken
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine, BarrierState
@@ -91,6 +92,7 @@ class Barrier(Waiting, Watchable):
             raise BarrierBroken(f"{self!r} was aborted or reset during the wait")
         return int(position)
 
+    @direct
     async def abort(self, **options: Unpack[WriteOptions]) -> None:
         """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`.
 
@@ -99,6 +101,7 @@ class Barrier(Waiting, Watchable):
         """
         await self._write(BarrierMachine.abort, **options)
 
+    @direct
     async def reset(self, **options: Unpack[WriteOptions]) -> None:
         """Restore the barrier to its initial state. Current waiters get `BarrierBroken`.
 
@@ -107,6 +110,7 @@ class Barrier(Waiting, Watchable):
         """
         await self._write(BarrierMachine.reset, **options)
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> BarrierDescription:
         """Return the barrier's state and waiters.
 

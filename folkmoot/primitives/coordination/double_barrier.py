@@ -23,6 +23,7 @@ from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.errors import NotHeld, SessionEnded
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.double_barrier_machine import (
@@ -193,6 +194,7 @@ class DoubleBarrier(Waiting, Watchable):
             if party.session == self._client.session_id:
                 self._leave_at_once(party)
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
         """Return the waiters and the number of parties inside.
 

@@ -49,6 +49,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.grant_proxy import held_words
 from folkmoot.primitives.base.options import OMITTED, ReadOptions, selection
 from folkmoot.primitives.base.proxy import Proxy
@@ -577,6 +578,7 @@ class Election(Proxy, Watchable, Generic[V]):
         acquire = partial(self.acquire, value=value, priority=priority, lease=lease)
         return Nomination(self._resource, acquire, lease)
 
+    @direct
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
         """Return the current leader, or `None` if there is none.
 
@@ -586,6 +588,7 @@ class Election(Proxy, Watchable, Generic[V]):
         found, _ = await self._read(ElectionMachine.leader, **options)
         return None if found is None else _leader(self._values, found)
 
+    @direct
     async def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
         """Return the waiting candidates in order.
 
@@ -603,6 +606,7 @@ class Election(Proxy, Watchable, Generic[V]):
             )
         return found.candidates
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
         """Return the current leader and the waiting candidates.
 

@@ -24,6 +24,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Consistency, Duration
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination._assignment import Assignment
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
@@ -161,6 +162,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
         with local_limit_noted(self._client):
             return Membership(self._resource, values, name, value, timeout, lease=lease)
 
+    @direct
     async def members(self, **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Return the members' values by name, as of a single revision.
 
@@ -197,6 +199,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
     async def _names(self, **options: Unpack[ReadOptions]) -> list[str]:
         return await self._map.keys(**options)
 
+    @direct
     @checks_sizes
     async def send(
         self, value: Any, to: str = "", *, sender: str = "", **options: Unpack[WriteOptions]

@@ -16,6 +16,7 @@ from folkmoot.core.diagnostics.usage_hints import answers_guesses, refuses_with
 from folkmoot.core.errors import UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, check_text, integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.latch_machine import LatchMachine, LatchState
@@ -78,6 +79,7 @@ class Latch(Waiting, Watchable):
         super().__init__(resource)
         self._count = None if count is None else integer(count, "count", 0)
 
+    @direct
     async def count_down(
         self, n: int = 1, *, key: str = "", **options: Unpack[WriteOptions]
     ) -> int | None:
@@ -100,6 +102,7 @@ class Latch(Waiting, Watchable):
         args = integer(n, "n", 1), key, self._count
         return await self._write(LatchMachine.count_down, *args, **options)
 
+    @direct
     async def reset(self, count: int, **options: Unpack[WriteOptions]) -> None:
         """Restart the countdown for all clients.
 
@@ -127,6 +130,7 @@ class Latch(Waiting, Watchable):
         operation = LatchMachine.wait, self._count
         await self._wait(*operation, timeout=timeout, wanted="a count of 0", again=(None,))
 
+    @direct
     async def count(self, **options: Unpack[ReadOptions]) -> int | None:
         """Return the remaining count, or `None` if the initial count is not known yet.
 
@@ -138,6 +142,7 @@ class Latch(Waiting, Watchable):
             return max(0, self._count - found.done)
         return found.count
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
         """Return the count and the waiters.
 

@@ -22,6 +22,7 @@ from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.settings import Configurable, write_settings
 from folkmoot.primitives.base.waiting import Waiting
@@ -110,6 +111,7 @@ class Counter(Waiting, Configurable, Watchable):
         """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._revision
 
+    @direct
     async def get(self, **options: Unpack[ReadOptions]) -> int:
         """Return the current value.
 
@@ -119,6 +121,7 @@ class Counter(Waiting, Configurable, Watchable):
         value, _ = await self._read(CounterMachine.get, **options)
         return value
 
+    @direct
     async def add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Add to the counter atomically.
 
@@ -136,6 +139,7 @@ class Counter(Waiting, Configurable, Watchable):
         self._note_revision(revision)
         return value
 
+    @direct
     async def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Add to the counter atomically.
 
@@ -151,6 +155,7 @@ class Counter(Waiting, Configurable, Watchable):
         """
         return await self.add(n, **options) - n
 
+    @direct
     async def set(self, value: int, **options: Unpack[WriteOptions]) -> int:
         """Set the value.
 
@@ -168,6 +173,7 @@ class Counter(Waiting, Configurable, Watchable):
         self._note_revision(revision)
         return revision
 
+    @direct
     async def compare_and_set(
         self, expected: int, value: int, **options: Unpack[WriteOptions]
     ) -> bool:
@@ -262,6 +268,7 @@ class Counter(Waiting, Configurable, Watchable):
         changes = {"low": None, "high": None, **self.configuration(bounds)}
         await write_settings(self._resource, changes, timeout)
 
+    @direct
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
         """Return the current `bounds`, as keyword arguments for `configure()`.
 
@@ -271,6 +278,7 @@ class Counter(Waiting, Configurable, Watchable):
         config = await self._read_settings(CounterMachine, options)
         return {"bounds": (config.get("low"), config.get("high"))}
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
         """Return the counter's value, bounds, waiters and watchers.
 

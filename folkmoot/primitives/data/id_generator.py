@@ -18,6 +18,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.data.counter import Counter
@@ -86,6 +87,7 @@ class IdGenerator(Proxy):
         finally:
             self._fetching.release()
 
+    @direct
     async def block(self, size: int, **options: Unpack[WriteOptions]) -> range:
         """Reserve consecutive IDs.
 
@@ -106,6 +108,7 @@ class IdGenerator(Proxy):
             last = await self._counter.add(size, **options)
         return range(last - size + 1, last + 1)
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return a `CounterDescription` whose `value` is the last reserved ID.
 

@@ -12,6 +12,7 @@ from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.errors import UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.direct_marks import direct, direct_if
 from folkmoot.primitives.base.options import OMITTED, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
@@ -35,6 +36,7 @@ class Set(Mapped[bytes], Watchable):
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, bytes, codec="bytes")
 
+    @direct_if("lease is None")
     async def add(
         self,
         element: str,
@@ -66,6 +68,7 @@ class Set(Mapped[bytes], Watchable):
         )
         return found is not None
 
+    @direct_if("isinstance(elements, Collection)")
     async def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
         """Add several elements atomically.
 
@@ -84,6 +87,7 @@ class Set(Mapped[bytes], Watchable):
         values = dict.fromkeys(elements, b"")
         await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - package-internal
 
+    @direct
     async def touch(
         self,
         element: str,
@@ -105,6 +109,7 @@ class Set(Mapped[bytes], Watchable):
         """
         return await self._map.touch(element, ttl=ttl, expires_at=expires_at, **options) is not None
 
+    @direct
     async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
         """Remove an element if it is present.
 
@@ -117,6 +122,7 @@ class Set(Mapped[bytes], Watchable):
         """
         return await self._map.delete(element, **options) is not None
 
+    @direct
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
         """Remove all elements.
 
@@ -125,6 +131,7 @@ class Set(Mapped[bytes], Watchable):
         """
         await self._map.clear(**options)
 
+    @direct
     async def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
         """Return whether an element is present.
 
@@ -134,6 +141,7 @@ class Set(Mapped[bytes], Watchable):
         """
         return await self._map.contains(element, **options)
 
+    @direct
     async def size(self, **options: Unpack[ReadOptions]) -> int:
         """Return the number of elements.
 
@@ -142,6 +150,7 @@ class Set(Mapped[bytes], Watchable):
         """
         return await self._map.size(**options)
 
+    @direct
     async def elements(
         self,
         *,

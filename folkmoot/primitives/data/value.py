@@ -11,6 +11,7 @@ from typing import Generic, TypeVar, Unpack
 from folkmoot.core.diagnostics.usage_hints import answers_guesses
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.direct_marks import direct, direct_if
 from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
@@ -29,6 +30,7 @@ V = TypeVar("V")
 class Value(Mapped[V], Watchable, Generic[V]):
     """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
+    @direct
     async def get(self, **options: Unpack[ReadOptions]) -> V | None:
         """Return the value, or `None` if it is unset.
 
@@ -40,6 +42,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.get("", **options)
 
+    @direct
     async def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return the value with its version and TTL, or `None` if it is unset.
 
@@ -51,6 +54,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.entry("", **options)
 
+    @direct_if("lease is None")
     async def set(
         self,
         value: V,
@@ -91,6 +95,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
             **options,
         )
 
+    @direct
     async def get_and_set(
         self,
         value: V,
@@ -112,6 +117,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.get_and_set("", value, ttl=ttl, expires_at=expires_at, **options)
 
+    @direct_if('options.get("lease") is None')
     async def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Set the value only if it is unset.
 
@@ -124,6 +130,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.create("", value, **options) is not None
 
+    @direct
     async def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
         """Compare and swap the value. See `Codec` for how values are compared.
 
@@ -176,6 +183,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
             keep_unknown=keep_unknown,
         )
 
+    @direct
     async def delete(
         self,
         *,

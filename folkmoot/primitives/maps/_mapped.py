@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.maps.map import Map
@@ -36,6 +37,7 @@ class Mapped(Proxy, Generic[V]):
         """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return max(self._revision, self._map.revision)
 
+    @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return the `MapDescription` of the underlying map.
 

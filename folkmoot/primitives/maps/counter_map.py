@@ -15,6 +15,7 @@ from folkmoot.client.first_call import (
 from folkmoot.core.errors import UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import Timestamp, WriteOptions, time_to_live
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
 from folkmoot.primitives.maps.map import Map
@@ -29,6 +30,7 @@ class CounterMap(Map[int]):
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, int)
 
+    @direct
     @checks_sizes
     async def add(
         self,

@@ -8,6 +8,7 @@ from typing import Generic, TypeVar, Unpack
 
 from folkmoot.client.deadline import Deadline
 from folkmoot.core.types import integer
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import (
     ReadOptions,
 )
@@ -32,6 +33,7 @@ V = TypeVar("V")
 class MapRanges(MapAccess[V], Generic[V]):
     """The listings that `Map` inherits."""
 
+    @direct
     async def keys(
         self,
         *,
@@ -57,6 +59,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         found = await self._list(where, limit, with_values=False, **options)
         return await found.keys()
 
+    @direct
     async def values(
         self,
         *,
@@ -81,6 +84,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
         return await to_list(found.items.values())
 
+    @direct
     async def items(
         self,
         *,
@@ -105,6 +109,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
         return await to_list(found.items.items())
 
+    @direct
     async def snapshot(
         self,
         *,
@@ -130,6 +135,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         found = await self._list(where, limit, with_values=True, **options)
         return MapSnapshot(await found.decoded(self._values.decode_among, where), found.revision)
 
+    @direct
     async def entries(
         self,
         *,
@@ -162,6 +168,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         rows = await self._read_pages(EntryListing(self._resource, where, limit), left)
         return await self._entries(rows.items())
 
+    @direct
     async def entry_page(
         self,
         *,
@@ -180,6 +187,7 @@ class MapRanges(MapAccess[V], Generic[V]):
         """
         return await self._entry_page(Range(prefix, start), limit, **options)
 
+    @direct
     async def page(
         self,
         *,

@@ -9,6 +9,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import (
     ReadOptions,
 )
@@ -77,6 +78,7 @@ class MapSettings(Configurable):
         self._check_has_settings()
         await super().reset_settings(timeout=timeout)
 
+    @direct
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, int]:
         """Return `history` and `history_bytes`, as keyword arguments for `configure()`.
 

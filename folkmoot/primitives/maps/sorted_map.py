@@ -14,6 +14,7 @@ from folkmoot.client.first_call import (
     checks_sizes,
 )
 from folkmoot.core.public_names import publish
+from folkmoot.primitives.base.direct_marks import direct
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
@@ -27,6 +28,7 @@ class SortedMap(Map[V], Generic[V]):
     Create one with `cluster.sorted_map(name)`. Keys sort by code point, so pad numbers with zeros.
     """
 
+    @direct
     async def first(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the smallest key.
 
@@ -38,6 +40,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(None, above=True, inclusive=True, **options)
 
+    @direct
     async def last(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the largest key.
 
@@ -49,6 +52,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(None, above=False, inclusive=True, **options)
 
+    @direct
     async def floor(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the largest key less than or equal to `key`.
 
@@ -61,6 +65,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(key, above=False, inclusive=True, **options)
 
+    @direct
     async def ceiling(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the smallest key greater than or equal to `key`.
 
@@ -73,6 +78,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(key, above=True, inclusive=True, **options)
 
+    @direct
     async def lower(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the largest key less than `key`.
 
@@ -85,6 +91,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(key, above=False, inclusive=False, **options)
 
+    @direct
     async def higher(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the smallest key greater than `key`.
 
@@ -97,6 +104,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._nearest(key, above=True, inclusive=False, **options)
 
+    @direct
     async def pop_first(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
         """Remove the entry with the smallest key. Watchers receive `Deleted`.
 
@@ -108,6 +116,7 @@ class SortedMap(Map[V], Generic[V]):
         """
         return await self._pop_end(last=False, **options)
 
+    @direct
     async def pop_last(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
         """Remove the entry with the largest key. Watchers receive `Deleted`.
 

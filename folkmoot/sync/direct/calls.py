@@ -8,8 +8,8 @@ The async proxy's own method runs in the calling thread, and hands each of its o
     a later one cannot be sent              the loop performs it, and the method continues
     anything else                           the loop finishes it, and the method continues
 
-So a method never starts again once it has sent something. `tools/direct_calls.py` lists the methods
-that qualify. Each has no effect before its first operation, and passes anything else that needs the
+So a method never starts again once it has sent something. The methods that qualify are marked
+`@direct`. Each has no effect before its first operation, and passes anything else that needs the
 loop to `in_event_loop`.
 """
 

@@ -19,10 +19,13 @@ from folkmoot.sync.direct import loan as loans
 from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import TimeLimit, serving
 from tests.support.sync.direct import ATTEMPTS, MARKS, WITHIN_S, connected, lent, within_one_loan
-from tools.direct_calls import DIRECT
+from tools.generate_sync import CLASSES, direct_methods
 
 pytestmark = MARKS
 NAMES = map(str, itertools.count())
+DIRECT = sorted(
+    {f"{owner}.{name}" for one in CLASSES for name, owner in direct_methods(one).items()}
+)
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +112,7 @@ def outline(result: object) -> object:
 
 
 @pytest.mark.parametrize("method", DIRECT)
-def test_each_listed_method_needs_no_event_loop(cluster, method) -> None:
+def test_each_marked_method_needs_no_event_loop(cluster, method) -> None:
     kind, name = method.split(".")
     table = ARGUMENTS.get(kind, {})
     args = [*next((args for names, args in table.items() if name in names.split()), ())]
