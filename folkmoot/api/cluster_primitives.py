@@ -132,11 +132,7 @@ class ClusterPrimitives:
         return Lock(self._builtin(name, "lock", config=config))
 
     def read_write_lock(self, name: str) -> ReadWriteLock:
-        """Return the named read-write lock.
-
-        Args:
-            name: The resource's name.
-        """
+        """Return the named read-write lock."""
         return ReadWriteLock(self._builtin(name, "read_write_lock"))
 
     def semaphore(self, name: str, *, permits: int | None = None) -> Semaphore:
@@ -377,27 +373,15 @@ class ClusterPrimitives:
         return Group(resource, type, codec=_bound(resource, codec))
 
     def set(self, name: str) -> Set:
-        """Return the named set of strings.
-
-        Args:
-            name: The resource's name.
-        """
+        """Return the named set of strings."""
         return Set(self._builtin(name, "set"))
 
     def counter_map(self, name: str) -> CounterMap:
-        """Return the named map of counters.
-
-        Args:
-            name: The resource's name.
-        """
+        """Return the named map of counters."""
         return CounterMap(self._builtin(name, "counter_map"))
 
     def registry(self, name: str) -> Registry:
-        """Return the named service registry.
-
-        Args:
-            name: The resource's name.
-        """
+        """Return the named service registry."""
         return Registry(self._builtin(name, "registry"))
 
     def id_generator(self, name: str, *, block: int = 1) -> IdGenerator:

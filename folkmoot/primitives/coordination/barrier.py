@@ -94,29 +94,17 @@ class Barrier(Waiting, Watchable):
 
     @direct
     async def abort(self, **options: Unpack[WriteOptions]) -> None:
-        """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`.
-
-        Args:
-            **options: Write options: `fence` and `timeout`.
-        """
+        """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`."""
         await self._write(BarrierMachine.abort, **options)
 
     @direct
     async def reset(self, **options: Unpack[WriteOptions]) -> None:
-        """Restore the barrier to its initial state. Current waiters get `BarrierBroken`.
-
-        Args:
-            **options: Write options: `fence` and `timeout`.
-        """
+        """Restore the barrier to its initial state. Current waiters get `BarrierBroken`."""
         await self._write(BarrierMachine.reset, **options)
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> BarrierDescription:
-        """Return the barrier's state and waiters.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the barrier's state and waiters."""
         found, _ = await self._read(BarrierMachine.describe, **options)
         return BarrierDescription.of(found)
 

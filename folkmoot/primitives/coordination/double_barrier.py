@@ -196,11 +196,7 @@ class DoubleBarrier(Waiting, Watchable):
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
-        """Return the waiters and the number of parties inside.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the waiters and the number of parties inside."""
         found, _ = await self._read(DoubleBarrierMachine.describe, **options)
         return DoubleBarrierDescription.of(found)
 

@@ -314,11 +314,7 @@ class Campaign(Generic[V]):
         return await self._candidacy.wait_elected(timeout)
 
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
-        """Ask the cluster for the current leader. Returns `None` if there is none.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Ask the cluster for the current leader. Returns `None` if there is none."""
         return await self._election.leader(**options)
 
     async def resign(self) -> None:
@@ -580,20 +576,13 @@ class Election(Proxy, Watchable, Generic[V]):
 
     @direct
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
-        """Return the current leader, or `None` if there is none.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the current leader, or `None` if there is none."""
         found, _ = await self._read(ElectionMachine.leader, **options)
         return None if found is None else _leader(self._values, found)
 
     @direct
     async def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
         """Return the waiting candidates in order.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
 
         Raises:
             LimitExceeded: They are over 1,000 or 256 KiB. `describe()` lists the first ones.
@@ -608,11 +597,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
-        """Return the current leader and the waiting candidates.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the current leader and the waiting candidates."""
         found, _ = await self._read(ElectionMachine.describe, **options)
         leader, values = found["leader"], self._values
         return ElectionDescription(

@@ -164,11 +164,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
 
     @direct
     async def members(self, **options: Unpack[ReadOptions]) -> dict[str, V]:
-        """Return the members' values by name, as of a single revision.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the members' values by name, as of a single revision."""
         return dict(await self._map.items(**options))
 
     async def assign(

@@ -132,11 +132,7 @@ class Latch(Waiting, Watchable):
 
     @direct
     async def count(self, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the remaining count, or `None` if the initial count is not known yet.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the remaining count, or `None` if the initial count is not known yet."""
         found = await self.describe(**options)
         if found.count is None and self._count is not None:
             return max(0, self._count - found.done)
@@ -144,11 +140,7 @@ class Latch(Waiting, Watchable):
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
-        """Return the count and the waiters.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the count and the waiters."""
         found, _ = await self._read(LatchMachine.describe, **options)
         return _description(found)
 

@@ -113,11 +113,7 @@ class Counter(Waiting, Configurable, Watchable):
 
     @direct
     async def get(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the current value.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the current value."""
         value, _ = await self._read(CounterMachine.get, **options)
         return value
 
@@ -270,21 +266,13 @@ class Counter(Waiting, Configurable, Watchable):
 
     @direct
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
-        """Return the current `bounds`, as keyword arguments for `configure()`.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the current `bounds`, as keyword arguments for `configure()`."""
         config = await self._read_settings(CounterMachine, options)
         return {"bounds": (config.get("low"), config.get("high"))}
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
-        """Return the counter's value, bounds, waiters and watchers.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the counter's value, bounds, waiters and watchers."""
         found, _ = await self._read(CounterMachine.describe, **options)
         return CounterDescription(
             value=found["value"],

@@ -56,9 +56,6 @@ class IdGenerator(Proxy):
 
         With `fence`, an ID from the cached block costs a round trip too.
 
-        Args:
-            **options: Write options: `fence` and `timeout`.
-
         Raises:
             UsageError: It was called in a transaction.
         """
@@ -110,11 +107,7 @@ class IdGenerator(Proxy):
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return a `CounterDescription` whose `value` is the last reserved ID.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return a `CounterDescription` whose `value` is the last reserved ID."""
         return await self._counter.describe(**options)
 
 

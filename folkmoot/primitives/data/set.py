@@ -113,10 +113,6 @@ class Set(Mapped[bytes], Watchable):
     async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
         """Remove an element if it is present.
 
-        Args:
-            element: The element.
-            **options: Write options: `fence` and `timeout`.
-
         Returns:
             Whether it was present.
         """
@@ -124,30 +120,17 @@ class Set(Mapped[bytes], Watchable):
 
     @direct
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove all elements.
-
-        Args:
-            **options: Write options: `fence` and `timeout`.
-        """
+        """Remove all elements."""
         await self._map.clear(**options)
 
     @direct
     async def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
-        """Return whether an element is present.
-
-        Args:
-            element: The element.
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return whether an element is present."""
         return await self._map.contains(element, **options)
 
     @direct
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of elements.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the number of elements."""
         return await self._map.size(**options)
 
     @direct

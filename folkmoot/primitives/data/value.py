@@ -34,9 +34,6 @@ class Value(Mapped[V], Watchable, Generic[V]):
     async def get(self, **options: Unpack[ReadOptions]) -> V | None:
         """Return the value, or `None` if it is unset.
 
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
@@ -45,9 +42,6 @@ class Value(Mapped[V], Watchable, Generic[V]):
     @direct
     async def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return the value with its version and TTL, or `None` if it is unset.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
 
         Raises:
             DecodeError: The stored value cannot be decoded.

@@ -39,9 +39,5 @@ class Mapped(Proxy, Generic[V]):
 
     @direct
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the `MapDescription` of the underlying map.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return the `MapDescription` of the underlying map."""
         return await self._map.describe(**options)

@@ -80,11 +80,7 @@ class MapSettings(Configurable):
 
     @direct
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, int]:
-        """Return `history` and `history_bytes`, as keyword arguments for `configure()`.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-        """
+        """Return `history` and `history_bytes`, as keyword arguments for `configure()`."""
         self._check_has_settings()
         return await self._read_settings(MapMachine, options)
 

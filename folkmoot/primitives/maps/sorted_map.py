@@ -32,9 +32,6 @@ class SortedMap(Map[V], Generic[V]):
     async def first(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the smallest key.
 
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
-
         Returns:
             A `(key, value)` pair, or `None` if there is no such entry.
         """
@@ -43,9 +40,6 @@ class SortedMap(Map[V], Generic[V]):
     @direct
     async def last(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
         """Find the entry with the largest key.
-
-        Args:
-            **options: Read options: `consistency`, `at_least` and `timeout`.
 
         Returns:
             A `(key, value)` pair, or `None` if there is no such entry.
@@ -108,9 +102,6 @@ class SortedMap(Map[V], Generic[V]):
     async def pop_first(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
         """Remove the entry with the smallest key. Watchers receive `Deleted`.
 
-        Args:
-            **options: Write options: `fence` and `timeout`.
-
         Returns:
             A `(key, value)` pair, or `None` if there is no such entry.
         """
@@ -119,9 +110,6 @@ class SortedMap(Map[V], Generic[V]):
     @direct
     async def pop_last(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
         """Remove the entry with the largest key. Watchers receive `Deleted`.
-
-        Args:
-            **options: Write options: `fence` and `timeout`.
 
         Returns:
             A `(key, value)` pair, or `None` if there is no such entry.
