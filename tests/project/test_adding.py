@@ -23,6 +23,8 @@ from tests import ROOT
 from tests.support.tables import TABLES
 
 PRIMITIVES = ROOT / "folkmoot" / "primitives"
+ONLY_REPLAYED = {("rate_limiter", "enqueue"), ("schedule", "begin")}
+"""The commands that only the logs of earlier releases contain."""
 each_machine = pytest.mark.parametrize("machine", BUILTIN_MACHINES, ids=lambda one: one.type_name)
 
 
@@ -49,8 +51,8 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
         owner = next(one for one in machine.__mro__ if name in vars(one)).__name__
         if name in vars(ConfigurableMachine):  # one client function serves all machines
             owner = ConfigurableMachine.__name__
-        assert f"{owner}.{name}" in names_in_proxies(), (
-            f"no proxy in folkmoot/primitives sends {kind}'s {name!r}"
+        assert (f"{owner}.{name}" in names_in_proxies()) != ((kind, name) in ONLY_REPLAYED), (
+            f"{kind}'s {name!r} must be either sent by a proxy or listed in ONLY_REPLAYED"
         )
         assert re.search(rf"^\S+ (\? )?{name}\b", scripts, re.MULTILINE), (
             f"no golden script in tests/data/scripts/{kind} has {name!r}"
