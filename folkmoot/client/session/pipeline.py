@@ -525,7 +525,7 @@ class Pipeline:
         """Rebuild the resource references of unanswered by-name commands for a new connection.
 
         Their codec claims are marked as repeated, so that the server does not refuse a command that
-        may already be in the log. The claims are omitted if the server does not support them.
+        may already be in the log.
         """
         for command in self.in_flight:
             if command.by_name:

@@ -30,7 +30,7 @@ Enrolled sessions are told of a requested run, and compete for it in the same tw
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NotRequired
+from typing import Any
 
 import attrs
 
@@ -60,12 +60,12 @@ RunRow = tuple[int, int, int, str]
 
 
 class ScheduleState(HeldState):
-    """The answer of a schedule's `describe`. An earlier release sends only `fired_ms`."""
+    """The answer of a schedule's `describe`."""
 
     fired_ms: int
-    paused: NotRequired[bool]
-    requested: NotRequired[bool]
-    last_run: NotRequired[RunRow | None]
+    paused: bool
+    requested: bool
+    last_run: RunRow | None
 
 
 @lazy_attrs.define
