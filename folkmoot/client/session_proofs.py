@@ -5,6 +5,8 @@ A client on `shared://` holds one for each session.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from folkmoot.client.session.effects import ClientSession
 from folkmoot.core.protocol.client_frames import hash_secret
 from folkmoot.core.protocol.lifetime import proof_name
@@ -44,6 +46,14 @@ class SessionProofs:
                 self._root,
                 error,
             )
+
+    def copies(self) -> Iterator[int]:
+        """Yield new descriptors that keep the proofs alive in any process that has them open.
+
+        The caller must close them. Raises OSError if one cannot be opened.
+        """
+        for proof in filter(None, [*self._ended, self._current]):
+            yield from proof.copies()
 
     def release_ended(self) -> None:
         """Release the proofs of ended sessions. Call this once no code relies on their grants."""

@@ -27,7 +27,7 @@ from folkmoot.server.node import Node
 from folkmoot.server.unsynced_tail import UnsyncedTail
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
-from folkmoot.shared.dead_sessions import awaits_timeout, close_dead_sessions
+from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.installation import Installation
 from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.lost_log import LostLogKeeper
@@ -191,9 +191,6 @@ class Host:
         # The server keeps this lock until it exits, so a new client waits for the exit.
         elif layout.users.try_acquire():
             reason = "no process has the directory open"
-            if awaits_timeout(self._node.server.replica, self._origin):
-                layout.users.release()
-                reason = ""
         else:
             reason = ""
         if reason and self._lost_log.must_stay():

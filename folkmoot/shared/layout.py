@@ -53,6 +53,11 @@ class FileLock:
         finally:
             self.release()
 
+    def fileno(self) -> int:
+        """Return the held lock's descriptor. A process that inherits it keeps the lock alive."""
+        assert self._descriptor is not None, f"{self.path} is not locked"
+        return self._descriptor
+
     def is_intact(self) -> bool:
         """Whether this object holds the lock, and the file is still at its path."""
         return self._descriptor is not None and disk.is_at(self._descriptor, self.path)

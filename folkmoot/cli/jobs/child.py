@@ -66,16 +66,17 @@ async def run_guarded(
     grace_s: float,
     stop_timeout_s: float,
     in_front: bool = True,
+    session_files: Sequence[int] = (),
 ) -> int:
     """Run `command` and return its exit code, or 128 + n if signal n killed it.
 
     On cancellation, all of the command's processes get SIGTERM, and SIGKILL after `grace_s`.
     SIGTERM and SIGINT are forwarded, after which the command has `stop_timeout_s` to exit.
     Descendants get the same time once the main process has exited. See `Terminal.share_with` for
-    `in_front`.
+    `in_front`, and `Killer` for `session_files`.
     """
     before = signals.deliver
-    with Terminal() as terminal, Killer() as killer, Descendants(killer) as descendants:
+    with Terminal() as terminal, Killer(session_files) as killer, Descendants(killer) as descendants:
         try:
             process = _start(command, {**variables, **terminal.variables, **killer.variables})
         except OSError as error:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import secrets
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Self
 
@@ -24,16 +24,31 @@ is_spared() {
         look "$parent" || return
     done
 }
+marked() {
+    for file in $(grep -ls "$mark" /proc/[0-9]*/environ); do
+        look "${file%/*}" && target=$group && [ "$target" != "$own_group" ] &&
+            ! is_spared && echo "-$target"
+    done
+}
+surviving() {
+    for target in $groups; do
+        grep -qs ") [^ZX] [0-9]* ${target#-} " /proc/[0-9]*/stat && echo "$target"
+    done
+}
 while read -r line; do groups=${line%;*} spared=${line#*;}; done
-kill -s KILL -- $groups
-for file in $(grep -ls "$mark" /proc/[0-9]*/environ); do
-    look "${file%/*}" && target=$group && [ "$target" != "$own_group" ] &&
-        ! is_spared && kill -s KILL -- "-$target"
-done
+until
+    kill -s STOP -- $groups
+    kill -s KILL -- $(marked) $groups
+    groups=$({ surviving; marked; } | sort -u)
+    [ -z "$groups" ]
+do sleep 0.1; done
 """
-"""Kills the process groups on the last line of its input. On Linux, it then finds the groups that
-began after that line by a variable that they have inherited. It skips a process if it or one of its
-ancestors is in a POSIX session that the line spares.
+"""Kills the process groups on the last line of its input. On Linux, it also finds the groups that
+began after that line by a variable that they have inherited, and exits only when all are dead. It
+skips a process if it or one of its ancestors is in a POSIX session that the line spares.
+
+The known groups are only stopped during that search. One may be the shell of a nested supervisor,
+whose grant would otherwise end before the steps that the search finds.
 
 Once the command is dead, a step in a new session looks like a daemon. A daemon that began after
 that line is therefore killed too, which is safer than letting a step run without the grant.
@@ -43,7 +58,9 @@ that line is therefore killed too, which is safer than letting a step run withou
 class Killer:
     """The waiting shell. Enter this context before starting the command."""
 
-    def __init__(self) -> None:
+    def __init__(self, session_files: Sequence[int]) -> None:
+        """The shell keeps the descriptors `session_files` open until the command is dead."""
+        self._session_files = session_files
         self._mark = f"_FOLKMOOT_JOB_{secrets.token_hex(8)}"
         self._line = ""
 
@@ -61,6 +78,7 @@ class Killer:
             stderr=subprocess.DEVNULL,
             env={"PATH": os.defpath},
             start_new_session=True,
+            pass_fds=self._session_files,
         )
         return self
 

@@ -1,9 +1,9 @@
 """Terminal job control for a command that `child.py` runs in its own process group.
 
-The supervising process must never be suspended: its session would expire, and the command would
-keep running while another client holds the lock. Stop signals, however, go to the supervisor's
-whole process group, which is the shell's pipeline. They are sent on Ctrl-Z, and when another
-process in the pipeline, such as a pager, uses the terminal while the command owns it.
+The supervising process must never be suspended: it could neither release the grant nor stop the
+command if the grant were lost. Stop signals, however, go to the supervisor's whole process group,
+which is the shell's pipeline. They are sent on Ctrl-Z, and when another process in the pipeline,
+such as a pager, uses the terminal while the command owns it.
 
 The supervisor therefore ignores or handles those signals, and gives the terminal to whichever of
 the two groups was most recently stopped for trying to use it.

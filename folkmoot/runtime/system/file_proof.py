@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from folkmoot.runtime.system import disk, locks
@@ -39,6 +39,11 @@ class ProcessProof:
         except BaseException:
             self.release()
             raise
+
+    def copies(self) -> Iterator[int]:
+        """Yield new descriptors, by which another process keeps the proof if this one dies."""
+        assert self._file is not None, "the proof was released"
+        yield os.dup(self._file)
 
     def release(self) -> None:
         """Unlock and remove the session's file. Idempotent.

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Any
@@ -38,14 +38,14 @@ class ProcessProof:
 
     def __init__(self, root: str, secret_hash: bytes) -> None:
         """Take the session's locks. Raises OSError if the system or the directory prevents that."""
-        self._pid = os.getpid()
+        self._pid, self._start = os.getpid(), _start_of(secret_hash)
         self._address: int | None = None
         self._file: int | None = None
         """The descriptor that keeps the lock where a memory mapping cannot, as on overlayfs."""
         self._directory: int | None = locks.open_for_byte_locks(root)
         _HELD.add(self)
         try:
-            self._acquire(root, self._directory, _start_of(secret_hash))
+            self._acquire(root, self._directory, self._start)
         except BaseException:
             self.release()
             raise
@@ -65,6 +65,13 @@ class ProcessProof:
             if not _is_visible(directory, start):
                 raise OSError(errno.ENOLCK, f"a lock on {PROOF_FILE} has no effect")
         locks.lock_byte(directory, recorded)
+
+    def copies(self) -> Iterator[int]:
+        """Yield new descriptors, by which another process keeps the proof if this one dies."""
+        assert self._directory is not None, "the proof was released"
+        yield os.dup(self._directory)
+        with suppress(FileNotFoundError):  # without the file, the lock on the directory counts
+            yield _open_locked(self._directory, self._start)
 
     def release(self) -> None:
         """Release the file locks that show that this process is running. Idempotent.
