@@ -58,8 +58,8 @@ def test_an_unsuitable_environment(shared, monkeypatch, tmp_path, problem):
 @pytest.mark.parametrize(
     ("content", "is_root", "has_access", "below", "advice"),
     [
-        (".shared", False, True, "", "run as the owner, or, if"),  # a store that is in use
-        ("", True, True, "", "run as the owner, or, if"),  # root, before the service has started
+        (".shared", False, True, "", "run as the owner. .*--allow-user"),  # a store that is in use
+        ("", True, True, "", "run as the owner. "),  # root, before the service has started
         ("lost+found", False, False, "", "chown -R"),  # a new volume
         ("other", False, False, "", "check the path"),
         ("", False, False, "data", "run as that user"),  # the store may be out of sight
