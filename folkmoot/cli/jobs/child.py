@@ -76,7 +76,11 @@ async def run_guarded(
     `in_front`, and `Killer` for `session_files`.
     """
     before = signals.deliver
-    with Terminal() as terminal, Killer(session_files) as killer, Descendants(killer) as descendants:
+    with (
+        Terminal() as terminal,
+        Killer(session_files) as killer,
+        Descendants(killer) as descendants,
+    ):
         try:
             process = _start(command, {**variables, **terminal.variables, **killer.variables})
         except OSError as error:

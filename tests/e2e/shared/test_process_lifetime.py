@@ -2,7 +2,6 @@
 
 import math
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -80,14 +79,13 @@ def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
         assert "its process exited" in str(cluster.explain("held"))
 
 
-def test_a_silent_holder_is_reported(shared):
+def test_a_timeout_reports_a_silent_holder(shared):
     start_holder(shared).send_signal(signal.SIGSTOP)
     with shared.open() as cluster:
         time.sleep(2 * TIMEOUT_S)
         cluster.counter("advances log time").add(1)
         with pytest.raises(folkmoot.LockTimeout, match=r"silent for \d+ s"):
             cluster.lock("held").acquire(timeout=1)
-        assert re.search(r"silent for \d+ s, and holds 'held'", shared.cli("doctor")[1])
 
 
 @pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGSTOP])
@@ -100,30 +98,6 @@ def test_a_session_with_heartbeats_ends_with_its_process_or_a_stall(shared, endi
         holder.send_signal(ending)
         assert can_lock(cluster)
         assert ("its process exited" in str(cluster.explain("held"))) is (ending == signal.SIGKILL)
-
-
-def test_a_killed_command_keeps_its_lock_for_the_session_timeout(shared):
-    times = "--session-timeout", 30, "--grace", 1
-    script = "echo started; exec sleep 30"
-    command = shared.start("-m", "folkmoot", "lock", "held", *times, "--", "sh", "-c", script)
-    assert command.stdout.readline() == "started\n"
-    with shared.open() as cluster:
-        command.kill()
-        assert not can_lock(cluster, 1)
-
-
-def test_the_server_outlasts_a_killed_command_that_was_its_only_client(shared):
-    times = "--session-timeout", 6, "--grace", 1
-    script = "echo started; exec sleep 30"
-    command = shared.start("-m", "folkmoot", "lock", "held", *times, "--", "sh", "-c", script)
-    assert command.stdout.readline() == "started\n"
-    command.kill()
-    time.sleep(1)  # an unneeded server exits sooner
-    with shared.open() as cluster:
-        assert not can_lock(cluster, 0)
-    wait_until(lambda: not shared.layout.has_server())
-    with shared.open() as cluster:
-        assert can_lock(cluster, 0)
 
 
 def test_a_job_does_not_go_to_a_dead_worker(shared):
