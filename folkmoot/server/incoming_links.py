@@ -43,7 +43,7 @@ from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.access.policy import LOCAL
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import SHARED_ORIGIN_PREFIX, NodeId
 from folkmoot.runtime import loggers
 from folkmoot.server.link_monitor import PING, RECEIPT_FRAME, RECEIPT_S
 from folkmoot.server.peer import LEAVE_TIMEOUTS, PEER_FRAME_BYTES_MAX
@@ -236,6 +236,8 @@ class IncomingLinks:
         connection = ClientConnection(link, clients.answers.unflushed, origin_of(link.remote))
         is_local = link.identity is None and self.replica.config.is_embedded
         connection.identity = LOCAL if is_local else link.identity or ""
+        if connection.origin.startswith(SHARED_ORIGIN_PREFIX):
+            connection.pid = int(link.remote.rpartition(":")[2])
         connection.needs_token = link.identity == ""
         client = _ClientLink(self, link, connection, self.clock())
         link.on_room = client.on_room

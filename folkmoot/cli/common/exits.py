@@ -67,6 +67,12 @@ class Absent(errors.FolkmootError):
     code = "absent"
 
 
+class StillHeld(errors.FolkmootError):
+    """A session has ended, but its process keeps its grants."""
+
+    code = "still_held"
+
+
 class NoSession(errors.ConnectionLost):
     """No session was opened in time. Servers may be reachable, but lack a quorum, for example."""
 

@@ -63,7 +63,8 @@ def doctor(options: Options, /, **given: Any) -> int:
     limit.
 
     On shared://, it also checks the directory's location, file system, free space and fsync time,
-    and reports stalled processes that hold a lock or a job.
+    and reports a process that has been silent for its session timeout while it holds something
+    that others wait for, such as a lock, a leadership or a job.
 
     With --json, each finding has about, state, topic, text and advice.
     """

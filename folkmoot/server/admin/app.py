@@ -127,6 +127,7 @@ class AdminApp:
     * `limits`, `limits_refusing`: The `state` of a limit is `near` or `reached`. Only
       administrators see `limits`.
     * `differing_resources`, `broken_resources`: A resource has diverged or is broken.
+    * `silent_holders`: A stalled process on `shared://` keeps something that others wait for.
     * `members[].last_contact_s`, `stalled_s`, `round_trip_ms`, `state`, `snapshot`: On the leader:
       one of the times rises, or `state` stays `prefix`, which means that the member needs a
       snapshot.

@@ -25,6 +25,7 @@ from folkmoot.core.diagnostics.server_texts import index_in
 from folkmoot.core.types import STALL_S
 from folkmoot.server.reports.limits import limits_of, refusals
 from folkmoot.server.reports.members import ClusterView, MemberView
+from folkmoot.server.reports.silent_holders import advice_for_holder, describe_holder
 
 
 class State(enum.IntEnum):
@@ -198,6 +199,8 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             yield State.WARNING, text, advice
     if broken := view.best["broken"]:
         yield State.WARNING, f"broken resources: {broken}", _advice_for_broken(view)
+    for holder in view.best["silent_holders"]:
+        yield State.WARNING, describe_holder(holder), advice_for_holder(holder)
     yield from _differences(up)
     for text, advice in refusals(view):
         yield State.CRITICAL, text, advice

@@ -1,44 +1,44 @@
-"""The findings of `folkmoot doctor` on stalled processes that keep their grants."""
+"""Describes a stalled process that keeps what others wait for, and the remedy."""
 
 from __future__ import annotations
 
-from typing import Any
+from folkmoot.core.diagnostics.status import HELD_ITEMS, ProcessHolder
 
-from folkmoot.server.reports.diagnosis import Finding
-from folkmoot.server.reports.problems import State
-from folkmoot.server.reports.queues import LISTED_MAX, Ask
-
-_GRANTS = ("holds", "items")
-"""The words under which machines count a session's grants and jobs (`Machine.owned_by`)."""
-_ADVICE = (
-    "Its process is stopped, or in a call that keeps the GIL. It keeps these until it continues or "
-    "exits, so kill it if it hangs. To limit how long a process can hold a grant, pass ttl=."
+_SHOWN_MAX = 10
+_TYPES_WITH_TTL = frozenset({"lock", "read_write_lock", "semaphore", "queue", "schedule"})
+_PREVENTION = (
+    "To have a stalled process replaced in future, open its cluster with "
+    'session_lifetime="heartbeat", or set FOLKMOOT_CLIENT_SESSION_LIFETIME=heartbeat.'
 )
 
 
-async def diagnose_silent_holders(ask: Ask) -> list[Finding]:
-    """Return a warning for each of the longest silent holders. Needs `admin`."""
-    sessions = sorted(filter(_is_silent, await ask("sessions")), key=lambda one: -one["silent_ms"])
-    findings: list[Finding] = []
-    for session in sessions:
-        number = session["session_id"]
-        owners = await ask("owners", number - 1, "", 1)
-        owned = owners[0]["owns"] if owners and owners[0]["session_id"] == number else []
-        if names := [one["name"] for one in owned if one["counts"].keys() & _GRANTS]:
-            text = (
-                f"{session['name']} (session {number}) has been silent for "
-                f"{session['silent_ms'] / 1000:,.0f} s, and holds {_listed(names)}"
-            )
-            findings.append(Finding(State.WARNING, "silent holder", text, _ADVICE))
-        if len(findings) == LISTED_MAX:
-            break
-    return findings
+def describe_holder(holder: ProcessHolder) -> str:
+    """Say who holds what, and why it is not released."""
+    items = [
+        HELD_ITEMS[word].format(f"{type_name.replace('_', ' ')} {name!r}")
+        for word, type_name, name in holder["items"]
+    ]
+    listed = ", ".join(items[:_SHOWN_MAX]) + (" and more" if items[_SHOWN_MAX:] else "")
+    state = f"has been silent for {holder['silent_ms'] / 1000:,.0f} s, and holds"
+    if holder["has_ended"]:
+        state = "has ended, but its process still holds"
+    return f"session {holder['session_id']} of {holder['name']} {state} {listed}"
 
 
-def _is_silent(session: dict[str, Any]) -> bool:
-    return bool(session["lifetime"] == "process" and session["silent_ms"] > session["timeout_ms"])
+def remedy_for_holder(holder: ProcessHolder) -> str:
+    """Say how to free what the process holds."""
+    process = f"process {holder['pid']}" if holder["pid"] else f"the process of {holder['name']}"
+    return f"kill {process}, or resume it if it is stopped"
 
 
-def _listed(names: list[str]) -> str:
-    shown, more = ", ".join(map(repr, names[:LISTED_MAX])), len(names) - LISTED_MAX
-    return f"{shown} and {more} more" if more > 0 else shown
+def advice_for_holder(holder: ProcessHolder) -> str:
+    """Say how to free what the process holds, and how to keep it from blocking others again."""
+    remedy = remedy_for_holder(holder)
+    advice = f"{remedy[0].upper()}{remedy[1:]}."
+    if not holder["has_ended"]:  # otherwise, it may be running and sending heartbeats
+        advice += f" {_PREVENTION}"
+    if all(type_name in _TYPES_WITH_TTL for _, type_name, _ in holder["items"]):
+        advice += (
+            " To limit how long Python code holds these, pass ttl= to hold(), worker() or run()."
+        )
+    return advice

@@ -122,6 +122,7 @@ NO_STATUS: Status = {
     "resources": 0,
     "broken": 0,
     "broken_resources": [],
+    "silent_holders": [],
     "replay_differences": [],
     "limits": [],
     "limits_refusing": [],

@@ -30,7 +30,7 @@ ADMIN_WORK = 100
 """The cost of one admin request, in the work units of serving/backlog.py."""
 _OPERATIONS: Mapping[type, str] = {
     StatusReport: "status history metrics report count_queues queues largest_queues flagged_jobs",
-    SessionRequests: "sessions request_rates owners lease explain report_loss",
+    SessionRequests: "sessions request_rates owners process_holder lease explain report_loss",
     MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
     Upgrade: "finish_upgrade",
@@ -50,6 +50,7 @@ _UNAUDITED = frozenset(
         "sessions",
         "request_rates",
         "owners",
+        "process_holder",
         "lease",
         "largest_queues",
         "flagged_jobs",

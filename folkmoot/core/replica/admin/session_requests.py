@@ -9,6 +9,7 @@ import hmac
 from itertools import chain, islice
 from typing import Annotated
 
+from folkmoot.core.diagnostics.status import HELD_ITEMS, ProcessHolder
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
@@ -30,6 +31,8 @@ INSPECTED_MAX, LISTED_MAX = 5000, 200
 """The most resources that one response may inspect (INSPECTED_MAX) and list (LISTED_MAX). Both
 limits are divided among the sessions in the response.
 """
+HOLDERS_MAX = 20
+"""The most silent holders in a status report, and the most items that are listed for each."""
 _ITEMS_PER_INSPECTION = 10
 """Counting this many owned items costs about as much as inspecting one more resource."""
 _WORDS_MAX = 8
@@ -98,6 +101,56 @@ class SessionRequests:
         found = list(islice(matching, limit))
         self._meter.work += len(state.sessions) // 100 + INSPECTED_MAX // 10
         return [_row(one, state.time) | _holdings(one, len(found)) for one in found]
+
+    @operates
+    def process_holder(self, now: float, session_id: int) -> ProcessHolder | None:
+        """Describe a session, even an ended one, if its process keeps what others wait for."""
+        found = self._member.multiplexer.sessions.witnessed.get(session_id)
+        return self._process_holder(found) if found and found.outlasts_silence else None
+
+    def silent_holders(self) -> list[ProcessHolder]:
+        """Describe the process holders that have been silent longest, and beyond their timeout."""
+        sessions = self._member.multiplexer.sessions.witnessed.values()
+        silent = [one for one in sessions if one.outlasts_silence and self._is_silent(one)]
+        silent.sort(key=lambda one: one.last_seen)
+        return list(islice(filter(None, map(self._process_holder, silent)), HOLDERS_MAX))
+
+    def _process_holder(self, session: Session) -> ProcessHolder | None:
+        self._meter.work += len(session.opened) // 10
+        held = (
+            (word, resource.type_name, resource.name)
+            for resource in session.opened.values()
+            for word in _counts(resource, session.id)
+            if word in HELD_ITEMS
+        )
+        if not (items := list(islice(held, HOLDERS_MAX))):
+            return None
+        connections = self._table.connections
+        pids = (one.pid for one in connections if session.id in (one.session_id, one.ended_session))
+        return {
+            "session_id": session.id,
+            "name": session.client_name,
+            "pid": next(pids, 0),
+            "silent_ms": max(self._heard_until() - session.last_seen, 0),
+            "is_silent": self._is_silent(session),
+            "has_ended": session.ended,
+            "items": items,
+        }
+
+    def _is_silent(self, session: Session) -> bool:
+        """Whether the session's timeout has passed since its last heartbeat and the election."""
+        since = max(session.last_seen, self._member.multiplexer.sessions.floor)
+        return self._heard_until() > since + session.timeout_ms
+
+    def _heard_until(self) -> int:
+        """Return the log time up to which all heartbeats have been applied.
+
+        Log time stands still if every client is silent. A stalled disk also stops it, and must not
+        make the clients look silent.
+        """
+        member = self._member
+        is_idle = member.raft.is_leader_ready and member.multiplexer.index == member.raft.last_index
+        return member.raft.leader_time() if is_idle else member.multiplexer.time
 
     @operates
     def lease(self, now: float, number: int) -> dict[str, object] | None:
