@@ -106,16 +106,17 @@ class SessionRequests:
     def process_holder(self, now: float, session_id: int) -> ProcessHolder | None:
         """Describe a session, even an ended one, if its process keeps what others wait for."""
         found = self._member.multiplexer.sessions.witnessed.get(session_id)
-        return self._process_holder(found) if found and found.outlasts_silence else None
+        return self._process_holder(found, now) if found and found.outlasts_silence else None
 
-    def silent_holders(self) -> list[ProcessHolder]:
+    def silent_holders(self, now: float) -> list[ProcessHolder]:
         """Describe the process holders that have been silent longest, and beyond their timeout."""
         sessions = self._member.multiplexer.sessions.witnessed.values()
-        silent = [one for one in sessions if one.outlasts_silence and self._is_silent(one)]
+        silent = [one for one in sessions if one.outlasts_silence and self._is_silent(one, now)]
         silent.sort(key=lambda one: one.last_seen)
-        return list(islice(filter(None, map(self._process_holder, silent)), HOLDERS_MAX))
+        holders = (self._process_holder(one, now) for one in silent)
+        return list(islice(filter(None, holders), HOLDERS_MAX))
 
-    def _process_holder(self, session: Session) -> ProcessHolder | None:
+    def _process_holder(self, session: Session, now: float) -> ProcessHolder | None:
         self._meter.work += len(session.opened) // 10
         held = (
             (word, resource.type_name, resource.name)
@@ -131,18 +132,18 @@ class SessionRequests:
             "session_id": session.id,
             "name": session.client_name,
             "pid": next(pids, 0),
-            "silent_ms": max(self._heard_until() - session.last_seen, 0),
-            "is_silent": self._is_silent(session),
+            "silent_ms": max(self._heard_until(now) - session.last_seen, 0),
+            "is_silent": self._is_silent(session, now),
             "has_ended": session.ended,
             "items": items,
         }
 
-    def _is_silent(self, session: Session) -> bool:
+    def _is_silent(self, session: Session, now: float) -> bool:
         """Whether the session's timeout has passed since its last heartbeat and the election."""
         since = max(session.last_seen, self._member.multiplexer.sessions.floor)
-        return self._heard_until() > since + session.timeout_ms
+        return self._heard_until(now) > since + session.timeout_ms
 
-    def _heard_until(self) -> int:
+    def _heard_until(self, now: float) -> int:
         """Return the log time up to which all heartbeats have been applied.
 
         Log time stands still if every client is silent. A stalled disk also stops it, and must not
@@ -150,7 +151,7 @@ class SessionRequests:
         """
         member = self._member
         is_idle = member.raft.is_leader_ready and member.multiplexer.index == member.raft.last_index
-        return member.raft.leader_time() if is_idle else member.multiplexer.time
+        return member.raft.leader_time(now) if is_idle else member.multiplexer.time
 
     @operates
     def lease(self, now: float, number: int) -> dict[str, object] | None:
