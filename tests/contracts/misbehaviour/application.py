@@ -39,6 +39,7 @@ if mkdir "$0.once" 2> /dev/null; then
         raises) kill -KILL $$;;
         exits) exit 3;;
         hangs | killed) exec sleep 60;;
+        paused) kill -STOP $PPID; exec sleep 60;;
         cancelled) kill $PPID; exec sleep 60;;
         finishes) trap '' TERM; kill $PPID; sleep 0.3;;
         resists) trap '' TERM; kill $PPID; exec sleep 60;;

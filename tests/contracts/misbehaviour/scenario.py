@@ -14,6 +14,7 @@ import click
 import folkmoot
 from folkmoot.cli import app as cli
 from folkmoot.server.reports.queues import diagnose_queues
+from folkmoot.server.reports.silent_holders import advice_for_holder, describe_holder
 from tests import ROOT
 from tests.contracts.grants.runtimes import Tasks
 from tests.contracts.misbehaviour import table
@@ -84,7 +85,9 @@ class Scenario:
         cell, journal, self.start = self.cell, self.journal, None
         since = await self.prepare() if self.has_values else None
         is_silent = cell.form == "http.take" and self.expected.item == table.DEAD
-        expires = is_silent or cell.fault == "killed" or "session" in str(self.expected.remedy)
+        expires = (
+            is_silent or cell.has(fault="killed paused") or "session" in str(self.expected.remedy)
+        )
         expires |= cell.has(kind="schedule", fault="fast")
         timeout_s = 3 if expires else 60
         self.world.start(cell, self.name, str(journal.path), since, timeout_s)
@@ -130,7 +133,11 @@ class Scenario:
         return self.journal.path.read_text() + self.caplog.text + self.findings
 
     async def is_reported(self):
-        if self.cell.kind == "queue":
+        if self.cell.fault == "paused":
+            holders = (await self.cluster.client.admin("status"))["silent_holders"]
+            found = [f"{describe_holder(one)}. {advice_for_holder(one)}" for one in holders]
+            self.findings = str([one for one in found if self.name in one])
+        elif self.cell.kind == "queue":
             found = await diagnose_queues(self.cluster.client.admin)
             # A worker must log its failures itself, although `doctor` quotes them too.
             found = [one for one in found if one.topic != "failing jobs"]
@@ -168,6 +175,10 @@ class Scenario:
                 self.journal.note("test timeout")
             case "restart its process":
                 self.world.kill()
+            case "Kill process":
+                self.world.kill()
+                if self.cell.kind == "queue":
+                    await self.retry_dead_letter()
             case "schedule.forget()":
                 await self.resource.forget()
             case "barrier.abort()":

@@ -29,6 +29,7 @@ FAULTS = {
     "postpones": "It fails a job with a long delay, while an unrelated job runs.",
     "cancelled": "A scope around it is cancelled. A thread gets Ctrl-C, and a command SIGTERM.",
     "killed": "Its process gets SIGKILL.",
+    "paused": "Its `folkmoot` command gets SIGSTOP, and it keeps running.",
     "finishes": "Its cluster closes, and it completes its work without noticing.",
     "swallows": "Its cluster closes, and it returns normally with its work half done.",
     "tidies": "Its cluster closes, and it awaits in its cleanup without a shield.",
@@ -154,7 +155,7 @@ RULES = [
     # A live process keeps what it holds.
     ({"kind": "schedule cursor double_barrier", "fault": "hangs"}, _blocked_until(_END)),
     (
-        {"kind": "schedule cursor double_barrier", "fault": "hangs", "runtime": "threads"},
+        {"kind": "schedule cursor double_barrier", "fault": "hangs", "runtime": "threads cli"},
         _blocked_until("restart its process"),
     ),
     ({"kind": "election semaphore lock", "fault": "hangs"}, _blocked_until("folkmoot unlock NAME")),
@@ -164,12 +165,20 @@ RULES = [
         {"kind": "schedule election semaphore lock", "fault": "killed"},
         {"report": "probably exited"},
     ),
-    # Commands and simulated clients use heartbeats. The server sees other processes exit.
+    # Simulated clients use heartbeats. The server sees other processes exit.
     (
-        {"kind": "schedule election semaphore lock", "fault": "killed", "runtime": "threads trio"},
+        {
+            "kind": "schedule election semaphore lock",
+            "fault": "killed",
+            "runtime": "threads trio cli",
+        },
         {"report": "its process exited"},
     ),
     ({"form": "grant.on_lost", "fault": "killed"}, {"report": ""}),
+    # A paused command keeps its grant beyond its session timeout.
+    ({"fault": "paused"}, {"report": "has been silent for"} | _blocked_until("Kill process")),
+    ({"fault": "paused", "kind": "queue"}, {"item": DEAD}),
+    ({"fault": "paused", "kind": "schedule"}, {"item": SPENT}),
     # A barrier waits for a replacement of the missing party.
     ({"kind": "barrier", "fault": f"{_STOPS} finishes"}, _blocked_until("barrier.abort()")),
     # A cleanup can await for 5 seconds.
@@ -194,6 +203,7 @@ def _other_than(forms):
 
 # The first reason that matches counts the cell.
 INAPPLICABLE = {
+    "only a command has a supervisor": {"fault": "paused", "runtime": "asyncio threads trio http"},
     "only asyncio allows time for cleanup": {"fault": CLEANUPS, "runtime": "threads trio cli http"},
     "a close does not cancel it": {
         "fault": CLEANUPS,

@@ -149,8 +149,9 @@ def test_every_rule_applies_and_every_omitted_cell_is_counted():
     for selection, _ in table.RULES:
         assert any(cell.has(**selection) for cell in CELLS), selection
     counts = Counter(map(table.why_not, table.PRODUCT))
-    assert counts[None] == 581
+    assert counts[None] == 586
     assert [counts[why] for why in table.INAPPLICABLE] == [
+        47,
         74,
         12,
         34,

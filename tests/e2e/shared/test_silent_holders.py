@@ -57,6 +57,11 @@ def test_check_and_doctor_report_a_silent_holder(shared, held):
     assert ("ttl=" in advice) == ("election" not in held and "cursor" not in held)
 
 
+def test_a_silent_party_of_a_double_barrier_is_reported(shared):
+    stop(start_holder(shared, "with cluster.double_barrier('held', parties=1): work()")[0])
+    assert "holds a place in double barrier 'held'" in shared.cli("check")[1]
+
+
 def test_a_running_holder_or_a_silent_bystander_is_not_reported(shared):
     holder, _ = start_holder(shared, LOCK)
     stop(start_holder(shared, "cluster.set('online').add('a', owned=True); work()")[0])
