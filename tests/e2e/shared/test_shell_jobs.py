@@ -142,3 +142,17 @@ def test_a_daemon_of_a_command_does_not_keep_its_lock(shared):
         assert is_running(daemon)
     finally:
         os.kill(daemon, signal.SIGKILL)
+
+
+def test_no_step_of_a_killed_supervisor_overlaps_the_next_holder(shared):
+    """Each step starts the next in a new session, so the supervisor's list is always behind."""
+    steps, script = shared.path.parent / "steps", shared.path.parent / "step"
+    script.write_text('echo >> steps; sleep 0.2; [ "$1" = 0 ] || setsid -w sh step $(($1 - 1)); :')
+    job = shared.start("-m", "folkmoot", "lock", "held", "--", "sh", "step", 50)
+    with shared.open() as cluster:
+        wait_until(lambda: steps.exists() and steps.stat().st_size > 2)
+        job.kill()
+        with cluster.lock("held").hold(timeout=20):
+            count = steps.stat().st_size
+            time.sleep(0.5)
+            assert steps.stat().st_size == count < 50
