@@ -28,6 +28,7 @@ HOLDERS = {
     "semaphore 'held'": "with cluster.semaphore('held').hold(): work()",
     "election 'held'": "with cluster.election('held').lead(): work()",
     "a job of queue 'held'": "q = cluster.queue('held'); q.put(1); q.worker(work).wait()",
+    "a cursor of topic 'held'": "with cluster.topic('held').cursor('billing'): work()",
     "schedule 'held'": "cluster.schedule('held', '* * * * * *').run(work)",
 }
 
