@@ -17,7 +17,6 @@ Both proxies read every other value of either encoding.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from folkmoot.primitives.values.interruption import raise_interruption
@@ -80,13 +79,18 @@ def json_first(json: Functions, msgpack: Functions) -> Functions:
     They read both encodings. They write JSON, or MessagePack for a value that JSON cannot encode.
     """
 
+    def encode_as_msgpack(value: object) -> bytes:
+        return unambiguous(msgpack.encode(value))
+
     def encode(value: object) -> bytes:
         try:
             return json.encode(value)
         except Exception as error:
             raise_interruption(error, json.encode, value)
-            with suppress(Exception):
-                return unambiguous(msgpack.encode(value))
+            try:
+                return encode_as_msgpack(value)
+            except Exception as second:  # noqa: BLE001 - whatever a codec raises
+                raise_interruption(second, encode_as_msgpack, value)
             raise
 
     def decode(data: bytes) -> object:

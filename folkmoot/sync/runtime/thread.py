@@ -27,6 +27,7 @@ from typing import NoReturn, TypeVar
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.primitives.values.interruption import SafeThread
+from folkmoot.runtime import native
 from folkmoot.runtime.backend import running_loop
 from folkmoot.sync.runtime.blocks import update_request
 from folkmoot.sync.runtime.call import Call, present_call
@@ -139,7 +140,14 @@ def _is_loop_elsewhere() -> bool:
     return thread is not None and not thread.is_here and not thread.is_closing
 
 
-SafeThread.is_elsewhere, SafeThread.evaluate = _is_loop_elsewhere, evaluate
+def _is_exposed_to_signals() -> bool:
+    # Under gevent, a handler runs in whichever greenlet the signal interrupts.
+    is_main = threading.current_thread() is threading.main_thread()
+    return (is_main or native.gevent_patches("_thread")) and _is_loop_elsewhere()
+
+
+SafeThread.is_elsewhere, SafeThread.is_needed = _is_loop_elsewhere, _is_exposed_to_signals
+SafeThread.evaluate = evaluate
 
 
 def _cannot_wait() -> UsageError:

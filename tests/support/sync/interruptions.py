@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import dis
+import gc
+import itertools
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -42,6 +45,27 @@ def is_a_moment(frame: FrameType, event: str) -> bool:
     if event == "return" and caller is not None:
         return dis.opname[caller.f_code.co_code[caller.f_lasti]] == "CALL_FUNCTION_EX"
     return event in ("call", "c_return")
+
+
+def strike(function: Callable[[], object], moment: int) -> SoftTimeLimit | None:
+    """Call it, and raise at such a moment. Return that, with its frames; None: there are fewer."""
+    moments, raised = itertools.count(), list[SoftTimeLimit]()
+
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        if is_a_moment(frame, event) and next(moments) == moment:
+            raised.append(SoftTimeLimit(frame.f_code.co_qualname, frame.f_back.f_code.co_qualname))
+            raise raised[0]
+
+    gc.disable()  # its finalizers are not of this call
+    try:
+        sys.setprofile(profile)
+        function()
+    except SoftTimeLimit:
+        pass
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+    return raised[0] if raised else None
 
 
 def elsewhere(function, *args):

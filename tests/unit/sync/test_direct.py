@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import functools
 import gc
 import selectors
@@ -19,7 +18,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.client.session.loan import CLOSES_MAX, DIRECT_CALL, OPERATION_BYTES_MAX
+from folkmoot.client.session.loan import CLOSES_MAX, OPERATION_BYTES_MAX
 from folkmoot.primitives.values import typed_fields, typed_values
 from folkmoot.primitives.values.interruption import raise_interruption
 from folkmoot.sync.direct import lender
@@ -415,8 +414,6 @@ def test_a_validator_that_fails_only_in_this_thread_is_not_an_interruption(clust
             raise ValueError(value)
 
     cluster.wait_ready()
-    context = contextvars.copy_context()
-    context.run(DIRECT_CALL.set, object())
-    context.run(raise_interruption, ValueError(1), validate, 1)
+    raise_interruption(ValueError(1), validate, 1)
     with pytest.raises(TimeoutError):
-        context.run(raise_interruption, TimeoutError(), validate, 1)
+        raise_interruption(TimeoutError(), validate, 1)

@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from types import FrameType
 from typing import Any
 
 import anyio
@@ -23,7 +22,7 @@ from folkmoot.client.session.requests import Ending
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.runtime import statement, thread
 from tests.support.polling import wait_until
-from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
+from tests.support.sync.interruptions import started, strike
 
 WITHIN_S = 5
 
@@ -221,27 +220,6 @@ def test_a_job_that_has_ended_is_not_kept(cluster: Cluster) -> None:
         jobs.run(job, ends_on_error=True)
     cluster.election("e").run(lambda term: None)
     assert not cluster.session().cluster.client.guarding
-
-
-def strike(function: Callable[[], object], moment: int) -> SoftTimeLimit | None:
-    """Call it, and raise at such a moment. Return that, with its frames; None: there are fewer."""
-    moments, raised = itertools.count(), list[SoftTimeLimit]()
-
-    def profile(frame: FrameType, event: str, _: object) -> None:
-        if is_a_moment(frame, event) and next(moments) == moment:
-            raised.append(SoftTimeLimit())
-            raise raised[0]
-
-    gc.disable()  # its finalizers are not of this call
-    try:
-        sys.setprofile(profile)
-        function()
-    except SoftTimeLimit:
-        pass
-    finally:
-        sys.setprofile(None)
-        gc.enable()
-    return raised[0] if raised else None
 
 
 @pytest.mark.slow
