@@ -68,7 +68,7 @@ class ClusterCoordination(ClusterPrimitives):
             *names: The names of the locks.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
             ttl: Seconds after which the block is told to stop, counted from when all are held. The
-                locks are released only when the block ends.
+                locks are released when the block ends, but within ten seconds.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 

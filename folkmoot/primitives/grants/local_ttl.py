@@ -45,6 +45,10 @@ class LocalTtl:
         """Move the end later, as the cluster has done."""
         self._ends_at += ms / 1000 * (1 - client.config.drift_margin)
 
+    def remaining_s(self, client: SessionDriver[Any]) -> float:
+        """Return the time until the end, or 0 if that has passed."""
+        return max(self._ends_at - client.now(), 0.0)
+
     def has_lapsed(self, client: SessionDriver[Any]) -> bool:
         """Whether the cluster may have ended the grant. Safe from any thread, and stays true."""
         if client.now() >= self._ends_at and client.may_seem_silent():

@@ -13,7 +13,9 @@ from folkmoot.client.session.requests import EXPIRED
 from folkmoot.core.errors import GrantLost, UsageError
 from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
 from folkmoot.primitives.grants.guarded_grant import Grant
+from folkmoot.primitives.grants.local_ttl import TTL
 from folkmoot.runtime import loggers
+from folkmoot.runtime.cancellation import shelter
 from folkmoot.sync.runtime.blocks import Block, outer_frame
 from folkmoot.sync.runtime.lost import Lost
 from folkmoot.sync.runtime.process import Process
@@ -218,9 +220,12 @@ class Holder(Guard):
         claim = self.claim
         if claim.state is not State.REVOKED or error.cause == EXPIRED:
             return str(error)
+        limit = "an operator evicts the holder"
+        if error.cause == TTL:
+            limit = f"{shelter.CLEANUP_TIMEOUT_S:g} s have passed"
         return (
             f"{claim.title} with token {claim.token} must be released ({error.cause}), and stays "
-            "held until its block ends or an operator evicts the holder"
+            f"held until its block ends or {limit}"
         )
 
     def admit(self) -> bool:
