@@ -109,13 +109,21 @@ def test_the_probes_of_a_model_with_aliases_swallow_no_exception(cluster):
 
     class Basket(pydantic.BaseModel):
         item: Item | int
+        gift: Item
 
         @pydantic.model_validator(mode="before")
         @classmethod
         def copy_fields(cls, data):
             return {**data}
 
-    found = swallowed_in(lambda: job(cluster, Basket(item=Item(SKU="a")), type=Basket))
+    @contextmanager
+    def stored_by_alias():
+        cluster.queue("jobs").put({"item": {"SKU": "a"}, "gift": {}})
+        with cluster.queue("jobs", Basket).take(timeout=10) as task:
+            yield lambda: task.value
+            assert task.value.item.sku == "a"
+
+    found = swallowed_in(stored_by_alias)
     # pydantic's compiled code discards the errors of its own `isinstance` tests.
     assert {function for function, _ in found} <= {"ABCMeta.__instancecheck__"}
 
