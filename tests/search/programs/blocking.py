@@ -14,6 +14,7 @@ import inspect
 import itertools
 import os
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -42,6 +43,21 @@ WITHIN_S = 20.0
 INTERRUPTS = ("ctrl-c", "time limit", "real signal")
 FAULTS = (*INTERRUPTS, "call", "wake", "fork", "disconnect", "expire", "evict")
 LOSSES = (folkmoot.GrantLost, folkmoot.NotHeld, folkmoot.Fenced)
+CLOSING_PROGRAM = f"""
+import asyncio, sys, time, folkmoot
+
+async def hold():
+    async with folkmoot.open(sys.argv[1]) as cluster, cluster.lock(sys.argv[2]):
+        loop.stop()
+        await asyncio.Event().wait()
+
+loop = asyncio.new_event_loop()
+task = loop.create_task(hold())
+loop.run_forever()
+loop.close()
+print("closed", flush=True)
+time.sleep({10 * WITHIN_S})
+"""
 
 
 class TimeLimit(Exception):
@@ -128,6 +144,8 @@ class Plan:
     """Beside the main thread."""
     has_rival: bool = False
     has_watch: bool = False
+    has_closed_loop: bool = False
+    """Whether another process gets the lock, closes its event loop, and keeps running."""
     ending: blocking_endings.Plan | None = None
     reading: blocking_readers.Plan | None = None
 
@@ -150,6 +168,7 @@ class Plan:
             has_watch=random.random() < 0.15,
             ending=blocking_endings.Plan.draw(random),
             reading=blocking_readers.Plan.draw(random),
+            has_closed_loop=random.random() < 0.1,
         )
 
 
@@ -385,8 +404,22 @@ class Program(blocking_calls.Calls):
                     self.holds(grant)
             await asyncio.sleep(self.random.random() * 0.005)
 
+    @contextmanager
+    def closed_loop(self) -> Iterator[None]:
+        command = [sys.executable, "-c", CLOSING_PROGRAM, self.rival.url, self.lock.name]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+            try:
+                yield
+                self.demand(process.stdout.readline() == b"closed\n", "no loop was closed")
+                with self.lock.hold(timeout=WITHIN_S) as grant:
+                    self.holds(grant)
+            finally:
+                process.kill()
+
     def run(self) -> None:
         with ExitStack() as stack:
+            if self.plan.has_closed_loop:
+                stack.enter_context(self.closed_loop())
             watch = stack.enter_context(self.ledger.watch()) if self.plan.has_watch else None
             competing = self.rival.start(self.compete) if self.plan.has_rival else None
             others = [

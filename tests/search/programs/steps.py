@@ -19,6 +19,7 @@ import attrs
 
 import folkmoot
 from folkmoot.primitives.data.list import Inserted
+from folkmoot.runtime.cancellation.shelter import CLEANUP_TIMEOUT_S
 from tests.search.programs.forms import nested_forms
 from tests.search.programs.long_leases import long_lease, revoke_long_leases
 from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES
@@ -64,6 +65,21 @@ async def lock_without_a_body(turn: Turn) -> None:
         await turn.work()
     finally:
         await grant.release()
+
+
+async def hung_block(turn: Turn) -> None:
+    """Ignore the end of a TTL for longer than the time for cleanup."""
+    proxy = turn.proxy("lock", f"hung {turn.world.number()}")
+    turn.excused += LOSSES
+    # Each hang takes many seconds, and a hand-over would give up on it.
+    if turn.chance(0.9) or turn.plan.has("hand over"):
+        return
+    async with proxy.hold(timeout=turn.timeout(), ttl=0.002 + turn.moment()) as grant:
+        with anyio.CancelScope(shield=True):
+            await asyncio.sleep(CLEANUP_TIMEOUT_S + 1)
+            holder = (await turn.world.operator.cluster.lock(proxy.name).describe()).holder
+            is_freed = holder is None or turn.plan.has(OUTAGES)
+            turn.demand(is_freed and not grant.held, f"a hung block has kept {proxy.name}")
 
 
 async def lock_given_back_in_a_transaction(turn: Turn) -> None:
@@ -721,6 +737,7 @@ USES = {
         *map(Use, (lock, lock_without_a_body, lock_given_back_in_a_transaction, nested_locks)),
         *map(Use, (several_locks, semaphore, read_write_lock, election, first_of_several)),
         *map(Use, (schedule, double_barrier, latch, counter, id_generator)),
+        Use(hung_block),
         Use(watch_briefly),
         Use(write_multi_map),
         Use(queue, audit=audit_queue),

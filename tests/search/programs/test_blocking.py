@@ -40,6 +40,11 @@ def test_programs_find_nothing(rival: Rival) -> None:
         blocking.run(rival, seed)
 
 
+def test_a_program_outlasts_a_holder_that_closes_its_event_loop(rival: Rival) -> None:
+    plan = Plan(steps=("hold", "with_mutex"), faults=("time limit",), has_closed_loop=True)
+    blocking.run(rival, 0, plan)
+
+
 def read(rival: Rival, source: str, form: str, steps: tuple[str, ...], ending: str) -> None:
     reading = blocking_readers.Plan(source=source, form=form, steps=steps, ending=ending)
     blocking.run(rival, 0, Plan(steps=(), faults=(), length=0, reading=reading))

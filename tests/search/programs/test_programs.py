@@ -11,7 +11,7 @@ from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.client.session.outcomes import OutcomeTracker
 from folkmoot.client.session.resources import Targets
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
-from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.claim import Claim, _CleanupLimit
 from folkmoot.primitives.grants.lease_claim import LeaseClaim
 from folkmoot.primitives.grants.transaction_release import TransactionRelease
 from folkmoot.primitives.locking._permit_request import PermitRequest
@@ -67,6 +67,7 @@ async def _time_out(*_: object, **options: object) -> None:
     [
         (Claim, "undo", _nothing, "lock", "cancel", "hang|left"),
         (Claim, "_stop_block", _nothing, "lock", "partition", "too many hold"),
+        (_CleanupLimit, "run_out", _nothing, "hung_block", "cancel", "hung block has kept"),
         (Claim, "_unregister", _nothing, "semaphore", "cancel scope", "left over"),
         (Targets, "leave_all_but", _nothing, "barrier", "hand over", "ResourceDeleted"),
         (
