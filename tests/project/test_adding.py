@@ -23,7 +23,11 @@ from tests import ROOT
 from tests.support.tables import TABLES
 
 PRIMITIVES = ROOT / "folkmoot" / "primitives"
-ONLY_REPLAYED = {("rate_limiter", "enqueue"), ("schedule", "begin")}
+ONLY_REPLAYED = {
+    ("counter_map", "folkmoot_add_expiring"),
+    ("rate_limiter", "enqueue"),
+    ("schedule", "begin"),
+}
 """The commands that only the logs of earlier releases contain."""
 each_machine = pytest.mark.parametrize("machine", BUILTIN_MACHINES, ids=lambda one: one.type_name)
 

@@ -223,7 +223,7 @@ def set_(
     "--ensure-expiry",
     is_flag=True,
     default=None,
-    help="In a counter map, also give the expiry to an existing key that has none.",
+    help="Only checks that --ttl or --expires-at is given.",
 )
 @name_argument
 @click.argument("first", metavar="[KEY]")
@@ -249,8 +249,8 @@ def add(
     folkmoot add roles ada editor --kind multi_map  prints whether it is new
     folkmoot add hits /home 5 --kind counter_map    prints the count
 
-    VALUE is read as by `set`. Without --ensure-expiry, --ttl and --expires-at apply only if the
-    entry is new.
+    VALUE is read as by `set`. --ttl and --expires-at apply to a new entry, and to a count that has
+    no expiry.
     """
     from folkmoot.cli.common.argument_types import bytes_of
     from folkmoot.cli.contents.adapter_base import WriteFlags

@@ -49,10 +49,9 @@ class CounterMap(Map[int]):
         Args:
             key: The counter's key. A missing counter starts at 0.
             n: The amount to add, which can be negative.
-            ttl: Seconds until the counter expires, if this call creates it. `None` means never.
+            ttl: Seconds until the counter expires, unless it has an expiry. `None` sets none.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
-            ensure_expiry: Also apply `ttl` or `expires_at` to an existing counter that has no
-                expiry, such as one that `set()` has reset.
+            ensure_expiry: Only checks that `ttl` or `expires_at` is given.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -63,11 +62,7 @@ class CounterMap(Map[int]):
         """
         args = self._key(key), integer(n, "n")
         if ttl_ms := time_to_live(ttl, expires_at):
-            command = (
-                CounterMapMachine.folkmoot_add_ensuring_expiry
-                if ensure_expiry
-                else CounterMapMachine.folkmoot_add_expiring
-            )
+            command = CounterMapMachine.folkmoot_add_ensuring_expiry
             call = self._write(command, *args, ttl_ms, **options)
         elif ensure_expiry:
             raise UsageError(

@@ -58,6 +58,13 @@ def test_versions_and_counter_expiry(shell, application):
     assert row == {"key": "k", "value": 2, "version": version}
 
 
+def test_add_gives_its_ttl_to_a_count_that_was_reset(shell, application):
+    counts = application.counter_map("c")
+    counts.set_many({"a": 0, "b": 0})
+    assert (shell("add c a --ttl 60"), counts.add("b", ttl=60)) == ("1", 1)
+    assert all(0 < counts.entry(key).ttl <= 60 for key in "ab")
+
+
 def test_ensured_counter_expiry(shell, application):
     application.counter_map("c").set("k", 0)
     assert "pass --ttl" in shell("add c k --ensure-expiry", 2)
