@@ -76,11 +76,13 @@ class Client(SessionDriver[ResourceHandle]):
             if config:
                 target.warn = warn_here()
             created = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
+            if config and target.declared:
+                target.declared.declare(created, config)
             handle = targets.share(target, created)
             if handle is created:
                 return handle
         if type_name in TYPES_WITH_ARGUMENTS and handle.machine is None:
-            return handle if config == handle.arguments else _with_arguments(handle, config)
+            return handle if config == handle.own_arguments else _with_arguments(handle, config)
         _reconcile(handle, type_version, config)
         return handle
 
@@ -149,7 +151,7 @@ def _with_arguments(handle: ResourceHandle, config: Mapping[str, Any]) -> Resour
     """
     if config:
         handle.target.warn = warn_here()
-    first = handle.arguments
+    first = handle.own_arguments
     if limits_in(config) != limits_in(first):
         return handle.with_arguments(config)
     lower = {name: one for name, one in config.items() if one < first.get(name, one)}
@@ -158,7 +160,10 @@ def _with_arguments(handle: ResourceHandle, config: Mapping[str, Any]) -> Resour
             f"{handle.type_name} {handle.name!r} is already open with {dict(first)} in this "
             f"client, so {lower} is ignored; {ONLY_RAISED}"
         )
-    handle.arguments = {**first, **{name: config[name] for name in config.keys() - lower.keys()}}
+    handle.own_arguments = {
+        **first,
+        **{name: config[name] for name in config.keys() - lower.keys()},
+    }
     return handle
 
 
@@ -172,7 +177,7 @@ def _reconcile(handle: ResourceHandle, type_version: int, config: Mapping[str, o
     is_same_version = target.type_version == type_version
     if target.is_refused:
         target.configure(type_version, config)
-        target.warn, handle.arguments = warn_here(), target.config
+        target.warn, handle.own_arguments = warn_here(), target.config
     elif not (is_same_version and config.items() <= target.config.items()):
         old: object = target.config or "no settings"
         new: object = config

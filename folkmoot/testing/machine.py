@@ -375,6 +375,14 @@ class MachineHarness:
     folkmoot_level = PROGRAM_LEVEL
     """The newest feature level."""
 
+    def folkmoot_carries(self, name: str) -> bool:
+        """Return whether the machine was created with a setting.
+
+        Args:
+            name: The setting's name.
+        """
+        return name in self.config
+
     def folkmoot_override(self, *names: str) -> None:
         """Do nothing: the harness's calls carry no arguments.
 

@@ -20,6 +20,16 @@ RETENTION = frozenset(
     {"age_ms", "bytes", "count", "dead_letters", "history", "history_bytes", "remove_idle"}
 )
 """The settings that decide how much a resource keeps for its readers. All others are limits."""
+STORING_COMMANDS = {
+    "counter": frozenset({"add", "set", "compare_and_set", "wait_for"}),
+    "lock": frozenset({"acquire"}),
+    "queue": frozenset({"put", "folkmoot_put", "retry", "take", "folkmoot_take"}),
+    "semaphore": frozenset({"acquire", "drain"}),
+}
+"""For each type whose limits a proxy can omit, the commands that store them.
+
+Each is its machine's `folkmoot_limited`.
+"""
 
 
 def limits_in(arguments: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+IN_FORCE_LEVEL = 10
+"""From this feature level, a request without `attempts` gets the value in force at its delivery."""
+
 
 class EarlierAttempts:
     """Keeps each delivery to the limit that its request carried.
@@ -17,7 +20,8 @@ class EarlierAttempts:
     """
 
     def __init__(self) -> None:
-        self.of_waiters: dict[tuple[int, int], int] = {}
+        self.of_waiters: dict[tuple[int, int], int | None] = {}
+        """None marks a request that carried no limit."""
         self.of_jobs: dict[int, int] = {}
 
     def keep(self, attempts: int, waiters: Iterable[tuple[int, int]], jobs: Iterable[int]) -> None:
@@ -25,11 +29,16 @@ class EarlierAttempts:
         self.of_waiters = dict.fromkeys(waiters, attempts) | self.of_waiters
         self.of_jobs = {job: self.of_jobs.get(job, attempts) for job in jobs}
 
+    def clear(self) -> None:
+        """Forget the recorded limits, because an operator's replaces them."""
+        self.of_waiters = {waiter: None for waiter, one in self.of_waiters.items() if one is None}
+        self.of_jobs = {}
+
     def deliver(self, waiter: tuple[int, int], job: int) -> None:
         """Pass a request's limit on to the job that it receives."""
         self.of_jobs.pop(job, None)
-        if waiter in self.of_waiters:
-            self.of_jobs[job] = self.of_waiters.pop(waiter)
+        if (attempts := self.of_waiters.pop(waiter, None)) is not None:
+            self.of_jobs[job] = attempts
 
     def snapshot(self, running: Iterable[int]) -> list[Any] | None:
         """Return the limits of the waiters and the running jobs, or None if there are none."""

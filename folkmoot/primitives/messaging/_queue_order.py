@@ -55,6 +55,8 @@ class Item:
     """The key under which no second item is added while this one waits, if any."""
     expires_at: int = 0
     """The log time at which the item is deleted if it is waiting. 0 once it has used an attempt."""
+    extended: int = 0
+    """The index of the log entry that last postponed `expires_at`, or 0."""
 
     def rank(self) -> Rank:
         """Return the item's sort key. The ready item with the lowest key is delivered first."""

@@ -5,8 +5,9 @@ Pure: no I/O, no clock, no randomness.
 For compaction, the log entry that put a job owns the job as ordinal 0, its delay as ordinal 1 and
 its expiry as ordinal 2 (see `Context.retain`). The entry that last requeued the job owns its
 attempt count, its position and any new delay. That entry does not own the value, because a few
-bytes of log would then make compaction copy the value again. `remainder` stores all later changes:
-the job's worker, further deliveries, and whether the job is dead.
+bytes of log would then make compaction copy the value again. The entry that last postponed the
+expiry owns its new time. `remainder` stores all later changes: the job's worker, further
+deliveries, and whether the job is dead.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from folkmoot.primitives.messaging._queue_order import Item
 from folkmoot.primitives.messaging.queue_jobs import (
     DEAD_MAX,
     EXPIRY,
+    EXTENDED,
     RETURNED,
     Ttl,
 )
@@ -123,6 +125,11 @@ class QueueCompaction(QueueQueries):
         `ordinals` lists the parts of the entry that are still needed. 0 stands for the job, 1 for
         a delay that had not yet ended, and 2 for an expiry that still applies.
         """
+        if name == EXTENDED:
+            item = self._items[args[0]]
+            item.extended = context.index
+            self._restore_expiry(context, item, args[1])
+            return
         if name == RETURNED:
             number, order, tries, delay_ms = args
             item = self._items[number]
@@ -140,9 +147,7 @@ class QueueCompaction(QueueQueries):
             index = context.index
             item = Item(number or index, index, value, priority, key, order or index, unique=unique)
             if 2 in ordinals:
-                item.expires_at = context.time + expires_ms
-                if item.id not in self._absent:
-                    context.set_deadline(f"{EXPIRY}{item.id}", item.expires_at)
+                self._restore_expiry(context, item, expires_ms)
             self._folkmoot_store(item)
             if (ttl := self._ttls.get(item.id)) is not None and ttl.ends_at is not None:
                 context.set_deadline(str(item.id), ttl.ends_at)
@@ -156,6 +161,11 @@ class QueueCompaction(QueueQueries):
         elif item.id not in self._absent:
             self._order.free(item)
 
+    def _restore_expiry(self, context: RestoreContext, item: Item, expires_ms: int) -> None:
+        item.expires_at = context.time + expires_ms
+        if item.id not in self._absent:
+            context.set_deadline(f"{EXPIRY}{item.id}", item.expires_at)
+
 
 def _table(stored: Any) -> dict[int, Any]:
     """Invert `QueueCompaction._stored`."""
@@ -165,4 +175,6 @@ def _table(stored: Any) -> dict[int, Any]:
 def _row(item: Item) -> tuple[object, ...]:
     """Return a job as `snapshot` lists it. A job of `put` keeps the form of earlier releases."""
     row: tuple[object, ...] = _fields(item)
+    if item.extended:
+        return *row, item.unique, item.expires_at, item.extended
     return (*row, item.unique, item.expires_at) if item.unique or item.expires_at else row

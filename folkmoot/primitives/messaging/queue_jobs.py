@@ -67,6 +67,13 @@ RETURNED = "returned"
 
 Its arguments are the job's ID, its order, its attempts so far, and the delay.
 """
+EXTENDED = "extended"
+"""The name under which compaction keeps a duplicate `folkmoot_put` that postponed a job's expiry.
+
+Its arguments are the job's ID and the time until the expiry.
+"""
+EXTENSION_LEVEL = 10
+"""From this feature level, a duplicate keeps the later of the two expiries."""
 
 
 @lazy_attrs.define
@@ -308,6 +315,18 @@ class QueueJobs(ConfigurableMachine):
             item.expires_at = 0
             context.clear_deadline(f"{EXPIRY}{item.id}")
             context.supersede(item.entry, 2)
+        if item.extended:
+            context.supersede(item.extended)
+            item.extended = 0
+
+    def _extend_expiry(self, context: Context, item: Item, expires_ms: int) -> None:
+        """Postpone a waiting job's expiry, and record that in the current log entry."""
+        if item.extended:
+            context.supersede(item.extended)
+        item.extended, item.expires_at = context.index, context.time + expires_ms
+        context.set_deadline(f"{EXPIRY}{item.id}", item.expires_at)
+        context.retain()
+        context.restate(EXTENDED, item.id, expires_ms)
 
     def _expire(self, context: Context, item: Item) -> None:
         self._remove(context, item)

@@ -376,10 +376,10 @@ class CommandRunner:
         if resource is None:
             raise deleted(reference)
         directory.check_open(resource, session)
+        given = carried_by(operation, resource, session.id)
+        context.carried = context.index, given
         if resource.is_contested:
-            directory.arguments.bind(
-                context, resource, carried_by(operation, resource, session.id), name
-            )
+            directory.arguments.bind(context, resource, given, name)
         self._changes.touch_resource(resource)
         context.enter(resource)
         answer = carry(resource.call(context.for_machine(), name, args))
@@ -437,6 +437,7 @@ class CommandRunner:
         if CODEC_KEY in given:
             claim, given = claim_in(given), without_claim(given)
             record = directory.codecs.after(context.identity, reference[0], resource, claim)
+        context.carried = context.index, given
         if resource is None:
             candidate = resource = directory.make(context, *reference)
             directory.placeholders.created(context, resource, name)

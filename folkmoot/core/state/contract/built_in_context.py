@@ -34,6 +34,14 @@ class BuiltInContext(Protocol):
         """The active feature level."""
         ...
 
+    def folkmoot_carries(self, name: str) -> bool:
+        """Return whether the current command's proxy was given a limit.
+
+        Args:
+            name: The setting's name.
+        """
+        ...
+
     def folkmoot_override(self, *names: str) -> None:
         """Keep arguments from changing the present settings.
 

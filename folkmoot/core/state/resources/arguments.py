@@ -14,7 +14,8 @@ Before a command runs, its arguments are merged into `Resource.config`:
 - *Retention* belongs to all readers, so an argument only raises it.
 
 The settings in effect are `Resource.config`, overridden by what `configure()` has set. A machine
-learns of a change through `folkmoot_bind`, and never sees whose arguments caused it.
+learns of a change through `folkmoot_bind`, and can ask `Context.folkmoot_carries` whether a command
+has a limit of its own.
 
 Below `ARGUMENTS_LEVEL`, and for custom machines, the arguments that created a resource stay.
 """

@@ -9,6 +9,8 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.protocol.arguments import STORING_COMMANDS
+from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.polling import until
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -300,3 +302,93 @@ def test_blocking_and_pickled_proxies_keep_their_arguments(tmp_path):
             with pytest.raises(folkmoot.OutOfBounds):
                 counter.add()
         assert pickle.loads(pickle.dumps(high)).add() == 23
+
+
+@pytest.mark.parametrize("is_plain_first", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "argument", "write"),
+    [
+        ("counter", {"bounds": (0, 2)}, lambda one: one.add()),
+        ("semaphore", {"permits": 2}, lambda one: one.acquire()),
+        ("queue", {"size": 2}, lambda one: one.put(1)),
+        ("queue", {"attempts": 2}, lambda one: one.put(1)),
+        ("lock", {"lock_delay": 2}, lambda one: one.acquire()),
+    ],
+)
+async def test_a_declared_limit_binds_a_proxy_without_it(
+    cluster, kind, argument, write, is_plain_first
+):
+    earlier = getattr(cluster, kind)("r") if is_plain_first else None
+    declaring = getattr(cluster, kind)("r", **argument)
+    await write(earlier or getattr(cluster, kind)("r"))
+    assert argument.items() <= (await declaring.settings()).items()
+
+
+async def test_a_watch_or_a_refused_write_stores_no_limit(cluster):
+    stock = cluster.counter("c", bounds=(0, None))
+    async with stock.watch():
+        for counter in stock, cluster.counter("c"), cluster.counter("c"):
+            with pytest.raises(folkmoot.OutOfBounds):
+                await counter.add(-1)
+
+
+async def test_a_proxy_borrows_only_the_arguments_that_it_omits(cluster):
+    declaring = cluster.queue("q", size=5, attempts=1)
+    await cluster.queue("q", size=3).put(1)
+    assert await declaring.settings() == {"size": 3, "attempts": 1}
+    stock = cluster.counter("c", bounds=(0, None))
+    await cluster.counter("c", bounds=(None, 5)).add(-1)
+    assert await stock.get() == -1
+
+
+async def test_a_dropped_proxy_lends_no_limit(cluster):
+    plain = cluster.counter("c")
+    cluster.counter("c", bounds=(0, None))
+    assert await plain.add(-1) == -1
+
+
+def test_the_client_knows_which_commands_store_limits():
+    limited = {machine.type_name: machine.folkmoot_limited for machine in BUILTIN_MACHINES}
+    assert STORING_COMMANDS.items() <= limited.items()
+
+
+@pytest.mark.parametrize("has_lease", [False, True])
+@pytest.mark.parametrize("earlier", [None, 5])
+async def test_a_waiter_without_attempts_gets_those_in_force_at_delivery(pair, earlier, has_lease):
+    if earlier:
+        old = pair[0].queue("q", attempts=earlier)
+        await old.discard(await old.put("earlier"))
+    worker, taken = pair[1].queue("q"), []
+    lease = await pair[1].lease(60) if has_lease else None
+
+    async def take():
+        taken.append(await worker.obtain(lease=lease))
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(2):
+            tasks.start_soon(take)
+            await anyio.sleep(1)
+        for value in "ab":
+            await pair[0].queue("q", attempts=1).put(value)
+    for task in taken:
+        await task.fail()
+    assert [one.value for one in await worker.dead()] == ["a", "b"]
+
+
+@pytest.mark.parametrize("has_lease", [False, True])
+async def test_every_waiter_of_a_proxy_keeps_its_attempts(pair, has_lease):
+    once, taken = pair[1].queue("q", attempts=1), []
+    lease = await pair[1].lease(60) if has_lease else None
+
+    async def take():
+        taken.append(await once.obtain(lease=lease))
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(3):  # the first names the queue, and the others use its ID
+            tasks.start_soon(take)
+            await anyio.sleep(1)
+        for value in "abc":
+            await pair[0].queue("q", attempts=9).put(value)
+    for task in taken:
+        await task.fail()
+    assert len(await once.dead()) == 3

@@ -145,6 +145,22 @@ async def test_a_duplicate_without_an_expiry_keeps_the_waiting_job_from_expiring
     assert await queue.get(timeout=1) == "old"
 
 
+async def test_a_duplicate_keeps_the_later_expiry(cluster):
+    queue = cluster.queue("q")
+    first = await queue.put("old", unique="u", expires=10)
+    await queue.put("behind")
+    for expires in 10, 10, 1:
+        await anyio.sleep(4)
+        assert await queue.put("new", unique="u", expires=expires) == first
+    await anyio.sleep(5)
+    task = await queue.obtain()
+    assert (task.id, task.value) == (first, "old")
+    await queue.put("other", unique="v", expires=5)
+    await queue.put("other", unique="v", expires=8)
+    await anyio.sleep(9)
+    assert (await queue.status()).expired == 1
+
+
 def test_a_job_whose_deadline_fires_late_is_neither_run_nor_a_duplicate():
     harness = MachineHarness(QueueMachine, thorough=False)
     first = harness.command(1, "folkmoot_put", b"a", 0, 0, "", "u", 5)
