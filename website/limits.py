@@ -105,6 +105,10 @@ PRIMITIVES: dict[str, Rows] = {
     },
     "rate_limiter": {
         "`rate=` and `burst=`": rate_limiter_machine.COUNT_MAX,
+        "`rate=` of a quota": rate_limiter_machine.QUOTA_MAX,
+        "Rates of one name that have waiters; further callers retry automatically": (
+            rate_limiter_machine.LANES_MAX
+        ),
         "Queued waiters; further callers retry automatically": rate_limiter_machine.QUEUED_MAX,
     },
     "read_write_lock": {"Readers that hold the lock": grant_queue.HOLDERS_MAX, **_LOCK},

@@ -31,10 +31,10 @@ class Calendar:
     def boundaries(self) -> list[int]:
         """Return the Unix times in ms that enclose the last, present and next window."""
         today = datetime.fromtimestamp(Clock.now(), self._zone).date()
-        return [
-            round(datetime(day.year, day.month, day.day, tzinfo=self._zone).timestamp() * 1000)
-            for day in _first_days(self._unit, today)
-        ]
+        days = _first_days(self._unit, today)
+        starts = (datetime(day.year, day.month, day.day, tzinfo=self._zone) for day in days)
+        # A simulation begins in 1970, and the servers accept no earlier time.
+        return [max(0, round(start.timestamp() * 1000)) for start in starts]
 
 
 @lru_cache(maxsize=8)

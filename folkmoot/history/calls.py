@@ -82,10 +82,14 @@ class Call:
     """Whether an earlier command of its transaction went to the same resource."""
     event: Call | None = None
     """For a call that waited: a copy of the call, whose result is the event that ended the wait."""
+    details: tuple[Any, ...] = ()
+    """For such a copy: the event's further fields, such as the log time of a limiter's grant."""
     is_provisional: bool = False
     """Whether its grant needed a confirmation that is not recorded, and so may end at any time."""
     place: str = ""
     """The file name and line number at which the call was recorded."""
+    config: dict[str, Any] = attrs.field(factory=dict)
+    """The arguments of the proxy that made it, such as a rate."""
 
     @property
     def is_answered(self) -> bool:

@@ -283,6 +283,7 @@ def _call(client: _Client, line: Line, began: int, place: str) -> Call:
 def _listed(client: _Client, line: Line, began: int, place: str) -> Call:
     call = _call(client, line, began, place)
     resource, config = _resource(client, line), dict(line.get("config", {}))
+    call.config = config
     resource.calls.append(call)
     if config not in resource.configs:
         resource.configs.append(config)
@@ -346,6 +347,7 @@ def _event(client: _Client, line: Line, ended: int) -> None:
     if call := client.requests.get(key) or _waiting(client.lease_requests.get(key, []), index):
         call.is_provisional = len(answer) > 2  # only a provisional grant has an extra field
         call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer[:2]))
+        call.event.details = tuple(answer[2:])
 
 
 def _waiting(calls: list[Call], index: int) -> Call | None:

@@ -27,7 +27,7 @@ _REPEATS_MAX = 4
 """Limits retries, in case the request itself crashes each server, as by exhausting its memory."""
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
-    | {"import", "advance", "ids next", "create"}
+    | {"import", "advance", "ids next", "limiter take", "create"}
 )
 """The commands, and the actions of commands like `counter`, that create a missing directory."""
 

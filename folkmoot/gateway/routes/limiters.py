@@ -12,7 +12,6 @@ from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import rate_limited
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
-    Count,
     EffectiveSettings,
     Name,
     Wait,
@@ -21,7 +20,8 @@ from folkmoot.gateway.values import dumps
 
 router = router_for("rate-limiters")
 
-Rate = Annotated[float, Query(gt=0, le=1 << 30, description="Permits per period or window.")]
+Count = Annotated[int, Query(ge=1, le=1 << 53)]
+Rate = Annotated[float, Query(gt=0, le=1 << 53, description="Permits per period or window.")]
 Per = Annotated[
     float | None, Query(ge=0.001, le=DURATION_MAX_S, description="Seconds. The default is 1.")
 ]

@@ -146,7 +146,7 @@ class LimiterAcquire(_Named):
     """Take permits that are available now. The result is as for `rate-limiters/NAME/acquire`."""
 
     op: Literal["rate_limiter.acquire"]
-    rate: Annotated[float, Field(gt=0, le=1 << 30)]
+    rate: Annotated[float, Field(gt=0, le=1 << 53)]
     per: Seconds | None = None
     burst: int | None = None
     window: Literal["day", "month"] | Seconds | None = None

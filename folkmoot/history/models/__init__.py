@@ -9,7 +9,7 @@ allow any outcome that a history leaves open, so a correct cluster never fails t
 from collections.abc import Callable, Iterator
 
 from folkmoot.history.calls import Resource
-from folkmoot.history.models import barriers, grants, lists, maps, numbers, queues, topics
+from folkmoot.history.models import barriers, grants, limiters, lists, maps, numbers, queues, topics
 from folkmoot.history.models.part import Part
 
 MODELS: dict[str, Callable[[Resource], Iterator[Part]]] = {
@@ -26,7 +26,7 @@ MODELS: dict[str, Callable[[Resource], Iterator[Part]]] = {
     "map": maps.by_key,
     "multi_map": maps.by_key,
     "queue": queues.queue,
-    "rate_limiter": numbers.rate_limiter,
+    "rate_limiter": limiters.rate_limiter,
     "read_write_lock": grants.holders,
     "registry": maps.by_key,
     "schedule": grants.schedule,

@@ -3,8 +3,9 @@
 Pure: no I/O, no clock, no randomness.
 
 Callers can carry different limits, as old and new code do during a deployment. Every permit counts
-against all limits in use, and a call is admitted only if its own limit has room. Alternating limits
-therefore admit no more than the highest of them.
+against all limits of its *kind*, and a call is admitted only if its own limit has room. Rates are
+one kind, and quotas with windows of one length are another. Below `KINDS_LEVEL`, all limits are of
+one kind, which is given as None.
 """
 
 from __future__ import annotations
@@ -17,6 +18,17 @@ from folkmoot.core import lazy_attrs
 
 SCALE = 1000
 """Microseconds per millisecond. Counting in microseconds allows rates above 1,000 per second."""
+LONGEST = 1 << 58
+"""The longest possible wait in microseconds, about 9,000 years."""
+KINDS_LEVEL = 10
+"""From this feature level, kinds of limits count apart, and rates share a ceiling."""
+RATES = ""
+"""The kind of all rates."""
+
+
+def kind_of(quota: str) -> str:
+    """Return the kind of a quota's meter, which omits the time zone, or `RATES` for ""."""
+    return quota.partition(" ")[0]
 
 
 @lazy_attrs.frozen
@@ -28,28 +40,48 @@ class Moment:
 
 
 @lazy_attrs.define
-class Bucket:
-    """A rate that was in effect until another limit replaced it. `per` is in microseconds."""
+class Rate:
+    """A rate, and the permits counted against it. `per` is in microseconds."""
 
     rate: int
     per: int
     burst: int
     next: int
     """The log time in microseconds by which the permits counted so far will have accrued."""
-    since: int
-    """The Unix time at which it was replaced."""
-    until: int
-    """The log time at which it is forgotten: its callers have then been away for a whole refill."""
 
     def used(self, now: Moment) -> int:
         """Return the number of permits that have not accrued again."""
         return -(-max(0, self.next - now.log * SCALE) * self.rate // self.per)
 
+    def accrual(self, count: int) -> int:
+        """Return the microseconds in which permits accrue."""
+        return count * self.per // self.rate
+
+    def due_ms(self, count: int) -> int:
+        """Return the log time from which `count` more permits can have been issued."""
+        return max(0, -(-(self.next + self.accrual(count) - self.accrual(self.burst)) // SCALE))
+
+
+@lazy_attrs.define
+class Bucket(Rate):
+    """A rate that was in effect until another limit replaced it."""
+
+    since: int
+    """The Unix time at which it was replaced."""
+    until: int
+    """The log time at which it is forgotten: its callers have then been away for a whole refill."""
+
+    @classmethod
+    def replaced(cls, now: Moment, rate: Rate) -> Bucket:
+        """Return the meter of a rate that is no longer in use from now on."""
+        until = -(-max(now.log * SCALE + rate.accrual(rate.burst), rate.next) // SCALE)
+        return cls(rate.rate, rate.per, rate.burst, rate.next, now.unix, until)
+
     def charge(self, now: Moment, count: int) -> None:
         """Count permits that another limit has admitted. They can empty the bucket, but no more."""
         start = now.log * SCALE
-        charged = max(self.next, start) + count * self.per // self.rate
-        self.next = max(self.next, min(charged, start + self.burst * self.per // self.rate))
+        charged = max(self.next, start) + self.accrual(count)
+        self.next = max(self.next, min(charged, start + self.accrual(self.burst)))
 
     def remaining_ms(self, now: Moment) -> int:
         """Return how much longer it is needed."""
@@ -92,16 +124,28 @@ class Meters(dict[str, Meter]):
 
     __slots__ = ()
 
-    def add(self, now: Moment, name: str, meter: Meter) -> None:
-        """Add a meter. If there are too many, forget the one that has counted least."""
+    def add(self, now: Moment, name: str, meter: Meter, kind: str | None) -> None:
+        """Add a meter. If there are too many, forget the one that has counted least.
+
+        Rates and quotas each have their own room, unless `kind` is None.
+        """
         self.pop(name, None)
-        if len(self) >= METERS_MAX:
-            del self[min(self, key=lambda other: self[other].used(now))]
+        rivals = [other for other, one in self.items() if kind is None or type(one) is type(meter)]
+        if len(rivals) >= METERS_MAX:
+            del self[min(rivals, key=lambda other: self[other].used(now))]
         self[name] = meter
 
-    def used_since(self, now: Moment, start: int = 0) -> int:
-        """Return the highest count among the meters that began at or after a Unix time."""
-        return max((one.used(now) for one in self.values() if one.since >= start), default=0)
+    def of_kind(self, kind: str | None) -> list[Meter]:
+        """Return the meters that count the permits of a kind of limit."""
+        return [
+            one
+            for name, one in self.items()
+            if kind in (None, RATES if isinstance(one, Bucket) else kind_of(name))
+        ]
+
+    def used_since(self, now: Moment, kind: str | None, start: int = 0) -> int:
+        """Return the highest count among a kind's meters that began at or after a Unix time."""
+        return max((one.used(now) for one in self.of_kind(kind) if one.since >= start), default=0)
 
     def prune(self, now: Moment) -> int | None:
         """Forget the meters that are over. Return the time until the next one is, if any remain."""

@@ -18,6 +18,8 @@ class PermitQueue:
     def __init__(self) -> None:
         self._counts: OrderedDict[tuple[int, int], int] = OrderedDict()
         self._requests: dict[int, set[int]] = {}
+        self._arrivals: dict[tuple[int, int], int] = {}
+        """The log index of each request that arrived while another rate had waiters."""
         self.permits = 0
         """The total number of permits that the waiters have requested."""
         self.unconfirmed: dict[int, int] = {}
@@ -37,17 +39,24 @@ class PermitQueue:
         (session, request), count = next(iter(self._counts.items()))
         return session, request, count
 
+    def first_arrival(self) -> int:
+        """Return a number that orders the oldest waiter among those of the other rates."""
+        return self._arrivals.get(next(iter(self._counts)), 0)
+
     def requests_of(self, session: int) -> set[int]:
         return self._requests.get(session, set())
 
-    def add(self, session: int, request: int, count: int) -> None:
+    def add(self, session: int, request: int, count: int, arrival: int = 0) -> None:
         self.remove(session, request)
+        if arrival:
+            self._arrivals[session, request] = arrival
         self._counts[session, request] = count
         self._requests.setdefault(session, set()).add(request)
         self.permits += count
 
     def remove(self, session: int, request: int) -> None:
         self.permits -= self._counts.pop((session, request), 0)
+        self._arrivals.pop((session, request), None)
         if not self._counts:
             self.promised_until = 0
         requests = self.requests_of(session)
@@ -61,7 +70,10 @@ class PermitQueue:
 
         An empty queue adds none, so that earlier releases can read the snapshot.
         """
-        waiters = [[*key, count] for key, count in self._counts.items()]
+        waiters = [
+            [*key, count, self._arrivals[key]] if key in self._arrivals else [*key, count]
+            for key, count in self._counts.items()
+        ]
         promise = [self.promised_until] if self.promised_until else []
         return [waiters, sorted(self.unconfirmed.items()), *promise] if waiters else []
 

@@ -11,9 +11,12 @@ waiter that leaves costs nothing. Earlier levels and clients reserve ahead with 
 permits return only by `refund`, never at the end of a session, whose process may still use them.
 
 With `window_ms` or `calendar`, the limiter is a quota: it admits `rate` permits in each window of
-Unix time, and has no queue. `_meters.py` counts those, and the permits under other limits.
+Unix time, and has no queue. `_meters.py` counts those, and the permits under other limits. From
+feature level 10, waiters keep their rate when a caller brings another, and all rates share a
+ceiling (`_shared_rates.py`). Before, such waiters got reservations at once.
 
-    state      the settings, `_next`, the refunded time ranges, the queue of waiters, the meters
+    state      the settings, `_next`, the refunded time ranges, the queue of waiters, the meters,
+               the lanes of other rates, the ceiling
     commands   acquire(count, most_ms) -> [ms to wait, place]; or the ms alone, if they exceed
                                           most_ms and nothing was taken
                enqueue(request, count, most_ms) -> the same, or [log time] if it is queued
@@ -46,15 +49,30 @@ import attrs
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExceeded
 from folkmoot.core.state.contract import signature
 from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Size
-from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
 from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
-from folkmoot.primitives.locking._meters import SCALE, Bucket, Meters, Moment, Window
+from folkmoot.primitives.locking._meters import (
+    KINDS_LEVEL,
+    LONGEST,
+    RATES,
+    SCALE,
+    Bucket,
+    Meters,
+    Moment,
+    Rate,
+    Window,
+    kind_of,
+)
 from folkmoot.primitives.locking._permit_queue import PermitQueue
+from folkmoot.primitives.locking._shared_rates import LANES_MAX, Ceiling, Lane, Lanes
 
 COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
-Amount = Annotated[int, Between(0, COUNT_MAX)]
+QUOTA_MAX = 1 << 53
+LARGE_QUOTA_LEVEL = 10
+"""From this feature level, a quota can exceed `COUNT_MAX`. It then has `large_rate` for `rate`."""
+Amount = Annotated[int, Between(0, QUOTA_MAX)]
 PERIOD_MAX_MS = 1 << 40
 SETTINGS = SettingTable(
     rate=Setting(Between(1, COUNT_MAX), default=1),
@@ -62,13 +80,13 @@ SETTINGS = SettingTable(
     burst=Setting(Between(1, COUNT_MAX)),
     window=Setting(Between(1, PERIOD_MAX_MS), unit="seconds", is_fixed=True),
     calendar=Setting(Size(128, 1), is_fixed=True),
+    large_rate=Setting(Between(COUNT_MAX + 1, QUOTA_MAX), is_fixed=True),
 )
 Boundaries = Annotated[list[Annotated[int, Between(0, 1 << 48)]], signature.Count(8)]
 """For a calendar, the Unix times in ms at which the windows around the client's time begin."""
 Status = tuple[int, int, int]
 _FREE, _METERS = "free", "meters"
-LONGEST = 1 << 58
-"""The longest possible wait in microseconds, about 9,000 years."""
+_CEILING, _LANES = "ceiling", "lanes"
 RETURNED_MAX = 1000
 QUEUED_MAX = 100_000
 """The most waiters of one limiter. Further callers receive the expected wait, and retry."""
@@ -85,6 +103,15 @@ by up to this much, so that the following waiters catch up.
 WAITER_BYTES = 24
 _DRAFTED = "folkmoot_acquire", "folkmoot_refund"
 GRANTED, ABSENT = "done", "absent"
+
+
+def rate_setting(rate: int) -> dict[str, int]:
+    """Return the setting that stores a number of permits."""
+    return {"large_rate" if rate > COUNT_MAX else "rate": rate}
+
+
+def _level_for(count: int, *_: object) -> int:
+    return LARGE_QUOTA_LEVEL if count > COUNT_MAX else 1
 
 
 class NoPermits(CommandError):
@@ -109,6 +136,7 @@ class RateLimiterMachine(ConfigurableMachine):
         {"acquire", "enqueue", "folkmoot_acquire", "folkmoot_enqueue", "folkmoot_refund"}
     )
     folkmoot_has_one_limit = True
+    folkmoot_setting_levels: ClassVar[Mapping[str, int]] = {"large_rate": LARGE_QUOTA_LEVEL}
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         """Read the settings: `rate` permits accrue per `per_ms`, up to a stock of `burst`."""
@@ -117,10 +145,17 @@ class RateLimiterMachine(ConfigurableMachine):
         self._meters = Meters()
         self._next = 0
         self._queue = PermitQueue()
+        self._lanes = Lanes()
+        self._ceiling: Ceiling | None = None
+        """Exists from a change of rate until only one is in use, and all permits have accrued."""
+        self._drafted: dict[str, dict[str, Any]] | None = None
+        """In a copy made by `draft`, the limit of each kind that the transaction has used."""
         self._returned: dict[int, int] = {}
         """Refunded time ranges that cannot be reused yet, because later reservations follow them.
         Maps the end of each range to its start. Adjacent ranges are merged.
         """
+        if "large_rate" in config and not self._quota:
+            raise ConfigError(f"a rate is at most {COUNT_MAX}: for more, use a quota")
         if self._burst * self._per // self._rate > LONGEST:
             raise ConfigError(f"{config}: the burst is refilled in years: take another rate")
 
@@ -131,10 +166,11 @@ class RateLimiterMachine(ConfigurableMachine):
         """Reserve permits. Return the wait in ms, and `place`, which identifies them in `refund`.
 
         If the limiter has been reconfigured, also return the ms that the permits take to accrue. If
-        the wait would exceed `most_ms`, reserve nothing and return only the wait.
+        the wait would exceed `most_ms`, reserve nothing and return only the wait. A ceiling allows
+        no reservations at all, because it counts permits at the time of their use.
         """
         wait_ms = self._wait_behind_queue(context, count)
-        if most_ms is not None and wait_ms > most_ms:
+        if (most_ms is not None and wait_ms > most_ms) or (wait_ms and self._ceiling):
             return wait_ms
         self._check_backlog(context, count)
         context.accept()
@@ -142,6 +178,7 @@ class RateLimiterMachine(ConfigurableMachine):
         self._serve(context, until=math.inf)
         wait_ms = self._wait_ms(context, count)
         self._next = max(self._next, context.time * SCALE) + self._accrual(count)
+        self._charge_ceiling(context.time, count)
         self._charge_meters(context, count)
         self._schedule(context)
         if self.folkmoot_is_configured:
@@ -160,11 +197,11 @@ class RateLimiterMachine(ConfigurableMachine):
         wait_ms = self._wait_behind_queue(context, count)
         if not wait_ms:
             return self.acquire(context, count, 0)
-        if (most_ms is not None and wait_ms > most_ms) or len(self._queue) >= QUEUED_MAX:
+        if (most_ms is not None and wait_ms > most_ms) or self._is_full:
             return wait_ms
         self._check_backlog(context, count)
         context.accept()
-        self._queue.add(context.session, request, count)
+        self._queue.add(context.session, request, count, context.index if self._lanes else 0)
         if most_ms is not None:
             self._queue.promised_until = max(self._queue.promised_until, context.time + most_ms)
         self._queue.unconfirmed.pop(context.session, None)
@@ -172,10 +209,18 @@ class RateLimiterMachine(ConfigurableMachine):
         return (context.time,)
 
     @command
+    @needs_level(_level_for)
     def folkmoot_acquire(
         self, context: Context, count: Amount, boundaries: Boundaries
     ) -> tuple[int, int, int, int]:
         """Take permits that are available now, or raise NoPermits. A count of 0 only reports."""
+        if count and self._drafted is not None and (kind := self._kind(context)) is not None:
+            limit = self.folkmoot_config()
+            if (other := self._drafted.setdefault(kind, limit)) != limit:
+                raise BadCommand(
+                    f"this transaction takes permits of one rate limiter under both {other} and "
+                    f"{limit}, so each would count twice: give each limit its own name"
+                )
         self.folkmoot_check(context, count, boundaries)
         context.accept()
         receipt = 0
@@ -214,6 +259,7 @@ class RateLimiterMachine(ConfigurableMachine):
 
     @command
     @frees
+    @needs_level(_level_for)
     def folkmoot_refund(self, context: Context, count: Amount, receipt: int) -> None:
         """Return permits, unless their window is over or they have accrued again since."""
         context.accept()
@@ -221,7 +267,7 @@ class RateLimiterMachine(ConfigurableMachine):
             unreplenished = min(receipt, self._next) - context.time * SCALE
             if (credit := min(self._accrual(count), unreplenished)) > 0:
                 self._returned = {}
-                self._set(context, self._next - credit)
+                self._credit(context, self._next - credit)
         elif isinstance(window := self._meters.get(self._quota), Window) and window.end == receipt:
             window.count = max(0, window.count - count)
 
@@ -232,12 +278,14 @@ class RateLimiterMachine(ConfigurableMachine):
 
         Clients also send this to confirm that they have received permits, and so are still alive.
         """
-        queue, session = self._queue, context.session
-        was_queued = request in queue.requests_of(session)
-        if was_queued or session in queue.unconfirmed:
+        queues, session = self._queues, context.session
+        was_queued = any(request in queue.requests_of(session) for queue in queues)
+        if was_queued or any(session in queue.unconfirmed for queue in queues):
             context.accept()
-            queue.remove(session, request)
-            queue.unconfirmed.pop(session, None)
+            for queue in queues:
+                queue.remove(session, request)
+                queue.unconfirmed.pop(session, None)
+            self._close_lanes(context)
             self._schedule(context)
         return context.time, was_queued
 
@@ -262,7 +310,7 @@ class RateLimiterMachine(ConfigurableMachine):
         if end < self._next and len(returned) < RETURNED_MAX:
             returned[end] = begin
         self._returned = returned
-        self._set(context, self._next if end < self._next else begin)
+        self._credit(context, self._next if end < self._next else begin)
 
     @query
     def describe(self, context: QueryContext) -> RateLimiterState:
@@ -275,15 +323,16 @@ class RateLimiterMachine(ConfigurableMachine):
     def folkmoot_config(self) -> dict[str, Any]:
         """Return the settings in effect."""
         if self._calendar:
-            return {"rate": self._rate, "calendar": self._calendar}
+            return {**rate_setting(self._rate), "calendar": self._calendar}
         if self._window_ms:
-            return {"rate": self._rate, "window_ms": self._window_ms}
+            return {**rate_setting(self._rate), "window_ms": self._window_ms}
         return {"rate": self._rate, "per_ms": self._per // SCALE, "burst": self._burst}
 
     def folkmoot_load_config(self, config: Mapping[str, Any]) -> None:
         """Load valid settings."""
         settings = SETTINGS.with_defaults(config)
-        self._rate: int = settings["rate"]
+        # An operator's `rate` overrides a caller's `large_rate`.
+        self._rate: int = config.get("rate") or settings["large_rate"] or settings["rate"]
         self._per: int = settings["per_ms"] * SCALE
         self._burst: int = settings["burst"] or self._rate
         self._window_ms: int = settings["window_ms"] or 0
@@ -293,7 +342,9 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
         """Return the whole rate. A quota's window is always its caller's."""
-        return ("rate",) if self._quota else ("rate", "per_ms", "burst")
+        if self._quota:
+            return "rate", *rate_setting(self._rate)
+        return "rate", "per_ms", "burst"
 
     def folkmoot_bind(self, context: Context, config: Mapping[str, Any]) -> None:
         """Switch to a caller's limit, and keep counting for the previous one.
@@ -303,20 +354,13 @@ class RateLimiterMachine(ConfigurableMachine):
         """
         if config == self.folkmoot_config():
             return
-        now = _now(context)
         if not self._quota:
-            self._reserve_for_all(context)
-            refill_ms = -(-self._accrual(self._burst) // SCALE)
-            until = max(now.log + refill_ms, -(-self._next // SCALE))
-            bucket = Bucket(self._rate, self._per, self._burst, self._next, now.unix, until)
-            self._meters.add(now, self._rate_name, bucket)
-        self.folkmoot_load_config(config)
-        self._next, self._returned = 0, {}
-        if not self._quota:
-            if isinstance(former := self._meters.pop(self._rate_name, None), Bucket):
-                self._next = former.next
-            elif used := min(self._meters.used_since(now), self._burst):
-                self._next = now.log * SCALE + self._accrual(used)
+            if context.folkmoot_level < KINDS_LEVEL:
+                self._serve(context, until=math.inf)
+                self._dismiss(context, self._queue)
+            elif self._ceiling is None:
+                self._ceiling = Ceiling(self._rate, self._per, self._burst, self._next)
+        self._switch(context, config)
         self._schedule(context)
         self._prune_meters(context)
 
@@ -326,20 +370,28 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Change the rate. Permits that are used or reserved are replenished at the new rate."""
-        if self._quota and changes.keys() != {"rate"}:
+        is_large = changes.keys() == {"large_rate"} and context.folkmoot_level >= LARGE_QUOTA_LEVEL
+        if self._quota and is_large:
+            changes = {"rate": None, **changes}
+        elif self._quota and changes.keys() != {"rate"}:
             raise BadCommand("this rate limiter is a quota: configure only its rate")
         if self._burst == self._rate:
             changes = {"burst": None, **changes}  # the default burst follows the rate
         rate, per = self._rate, self._per
         config = self.folkmoot_validate(RateLimiterMachine if self._quota else _only_rate, changes)
         context.accept()
-        had_waiters = bool(self._queue)
-        is_slower = config["rate"] * per < rate * config.get("per_ms", 0) * SCALE
-        if had_waiters and (is_slower or config["burst"] < self._burst):
+        had_waiters = self.folkmoot_has_waiters
+        for queue in self._lanes.queues():  # they ask again, and get the new rate
+            self._dismiss(context, queue)
+        self._close_lanes(context)
+        is_slower = not self._quota and config["rate"] * per < rate * config["per_ms"] * SCALE
+        if self._queue and (is_slower or config["burst"] < self._burst):
             # Waiters were queued because the old rate could serve them within their timeouts.
             # Reserve their permits at that rate before lowering it.
             self._serve(context, until=self._queue.promised_until)
         self.folkmoot_load_config(config)
+        if self._ceiling:
+            self._prune_meters(context)
         now = context.time * SCALE
         if self._next > now and rate * self._per != per * self._rate:
             ahead = (self._next - now) * rate * self._per // (per * self._rate)
@@ -352,6 +404,9 @@ class RateLimiterMachine(ConfigurableMachine):
         """Serve the waiters that are due. Without waiters, the whole burst is available again."""
         if key == _METERS:
             self._prune_meters(context)
+        elif self._lanes:
+            self._serve_lanes(context)
+            self._schedule(context)
         elif self._queue:
             self._serve(context)
             self._schedule(context)
@@ -360,40 +415,46 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def session_ended(self, context: Context, session: int) -> None:
         """Remove the session's waiters."""
-        if requests := sorted(self._queue.requests_of(session)):
+        requests = [(one, request) for one in self._queues for request in one.requests_of(session)]
+        if requests:
             context.worked(len(requests))
-            for request in requests:
-                self._queue.remove(session, request)
+            for queue, request in requests:
+                queue.remove(session, request)
+            self._close_lanes(context)
             self._schedule(context)
 
     @property
     def snapshot_bytes(self) -> int:
         """The estimated size of the queue of waiters in a snapshot."""
-        return WAITER_BYTES * len(self._queue)
+        return WAITER_BYTES * sum(map(len, self._queues))
 
     @property
     def folkmoot_has_waiters(self) -> bool:
         """Whether any caller is queued."""
-        return bool(self._queue)
+        return bool(self._queue or self._lanes)
 
     def idle(self) -> bool:
         """Return whether the limiter is in its initial state, so that it can be discarded."""
-        has_state = self._next or self._returned or self._queue or self._meters
+        has_state = self._next or self._returned or self._queue or self._meters or self._ceiling
         return not (has_state or self.folkmoot_is_configured)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the counts for a transaction's dry run, unless callers are waiting."""
         empty.folkmoot_load_config(self.folkmoot_config())
-        empty._next = self._next
+        empty._next, empty._drafted = self._next, {}
+        empty._ceiling = self._ceiling and attrs.evolve(self._ceiling)
         empty._meters.update((name, attrs.evolve(one)) for name, one in self._meters.items())
-        return not self._queue and all(name in _DRAFTED for name, _ in commands)
+        return not self.folkmoot_has_waiters and all(name in _DRAFTED for name, _ in commands)
 
     def snapshot(self) -> Any:
         """Return the time by which all issued permits accrue, the refunded time ranges, the queue,
-        and any meters and configured settings.
+        and any meters, lanes, ceiling and configured settings.
         """
         state = [self._next, sorted(self._returned.items()), *self._queue.snapshot()]
-        if self._meters:
+        if self._ceiling:
+            shared = {_CEILING: attrs.astuple(self._ceiling), _LANES: self._lanes.snapshot()}
+            state.append({_METERS: self._meters.snapshot(), **shared})
+        elif self._meters:
             state.append({_METERS: self._meters.snapshot()})
         return self.folkmoot_wrap(state)
 
@@ -402,26 +463,77 @@ class RateLimiterMachine(ConfigurableMachine):
         self._next, returned, *queue = self.folkmoot_unwrap(data)
         self._returned = dict(returned)
         if queue and type(queue[-1]) is dict:
-            self._meters.restore(queue.pop()[_METERS])
+            others = queue.pop()
+            self._meters.restore(others[_METERS])
+            if _CEILING in others:
+                self._ceiling = Ceiling(*others[_CEILING])
+                self._lanes.restore(others[_LANES])
         self._queue.restore(queue)
 
     @property
     def _rate_name(self) -> str:
         return f"{self._rate} per {self._per} up to {self._burst}"
 
+    @property
+    def _present(self) -> Rate:
+        return Rate(self._rate, self._per, self._burst, self._next)
+
+    @property
+    def _queues(self) -> list[PermitQueue]:
+        return [self._queue, *self._lanes.queues()]
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._lanes) >= LANES_MAX or sum(map(len, self._queues)) >= QUEUED_MAX
+
+    def _kind(self, context: Any) -> str | None:
+        """Return the kind of the present limit (see `_meters.py`)."""
+        # A prediction of refusals has no level. It may miss one, but must never invent one.
+        level = getattr(context, "folkmoot_level", KINDS_LEVEL)
+        return kind_of(self._quota) if level >= KINDS_LEVEL else None
+
+    def _switch(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Make another limit the present one. The present rate becomes a lane, or a meter."""
+        now = _now(context)
+        if self._queue:
+            self._lanes[self._rate_name] = Lane(Bucket.replaced(now, self._present), self._queue)
+            self._queue = PermitQueue()
+        elif not self._quota:
+            bucket = Bucket.replaced(now, self._present)
+            self._meters.add(now, self._rate_name, bucket, self._kind(context))
+        self.folkmoot_load_config(config)
+        self._next, self._returned = 0, {}
+        if self._quota:
+            return
+        if lane := self._lanes.pop(self._rate_name, None):
+            self._next, self._queue = lane.bucket.next, lane.queue
+        elif isinstance(former := self._meters.pop(self._rate_name, None), Bucket):
+            self._next = former.next
+        elif used := min(self._meters.used_since(now, self._kind(context)), self._burst):
+            self._next = now.log * SCALE + self._accrual(used)
+
+    def _close_lanes(self, context: Context) -> None:
+        """Turn each lane that has lost its last waiter into a meter."""
+        for name in [name for name, lane in self._lanes.items() if not lane.queue]:
+            now = _now(context)
+            self._meters.add(now, name, Bucket.replaced(now, self._lanes.pop(name).bucket), RATES)
+            self._prune_meters(context)
+
     def _status(self, context: QueryContext, boundaries: Sequence[int]) -> Status:
         if self._quota:
             now = _now(context)
-            window = self._window(now, boundaries)
+            window = self._window(context, boundaries)
             return self._rate, max(0, self._rate - window.count), window.end - now.unix
         ahead = self._ahead(context, 0)
         used = -(-ahead * self._rate // self._per) + self._queue.permits
+        if self._ceiling:
+            used = max(used, self._burst - self._ceiling.burst + self._ceiling.used(_now(context)))
         reset_ms = -(-min(ahead + self._accrual(self._queue.permits), LONGEST) // SCALE)
         return self._burst, max(0, self._burst - used), reset_ms
 
-    def _window(self, now: Moment, boundaries: Sequence[int]) -> Window:
+    def _window(self, context: QueryContext, boundaries: Sequence[int]) -> Window:
         """Return the quota's present window. If it is a new one, it is not stored yet."""
-        window = self._meters.get(self._quota)
+        now, window = _now(context), self._meters.get(self._quota)
         if isinstance(window, Window) and window.remaining_ms(now) > 0:
             return window
         if not self._calendar:
@@ -429,7 +541,8 @@ class RateLimiterMachine(ConfigurableMachine):
             boundaries = start, start + self._window_ms
         for start, end in pairwise(boundaries):
             if start <= now.unix < end:
-                return Window(start, end, now.unix, self._meters.used_since(now, start))
+                used = self._meters.used_since(now, self._kind(context), start)
+                return Window(start, end, now.unix, used)
         raise BadCommand(
             f"the cluster's clock shows the Unix time {now.unix // 1000}, and this client's is off "
             "by a whole window or more: correct the clock that is wrong"
@@ -437,29 +550,46 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def _count_in_window(self, context: Context, count: int, boundaries: Sequence[int]) -> int:
         """Count permits of a quota, and return the end of their window."""
-        now = _now(context)
-        window = self._window(now, boundaries)
+        window = self._window(context, boundaries)
         if window is not self._meters.get(self._quota):
-            self._meters.add(now, self._quota, window)
+            self._meters.add(_now(context), self._quota, window, self._kind(context))
             self._prune_meters(context)
         self._charge_meters(context, count)
         return window.end
 
     def _charge_meters(self, context: Context, count: int) -> None:
-        for meter in self._meters.values():
-            meter.charge(_now(context), count)
+        if self._meters:
+            for meter in self._meters.of_kind(self._kind(context)):
+                meter.charge(_now(context), count)
+
+    def _charge_ceiling(self, time_ms: int, count: int) -> None:
+        if ceiling := self._ceiling:
+            ceiling.next = max(ceiling.next, time_ms * SCALE) + ceiling.accrual(count)
 
     def _prune_meters(self, context: Context) -> None:
-        if (remaining_ms := self._meters.prune(_now(context))) is not None:
-            context.set_deadline(_METERS, context.time + remaining_ms)
+        """Forget the limits that are no longer in use, and fit the ceiling to the others."""
+        now = _now(context)
+        remaining = [self._meters.prune(now)]
+        if ceiling := self._ceiling:
+            others: list[Rate] = [one for one in self._meters.values() if isinstance(one, Bucket)]
+            others += [lane.bucket for lane in self._lanes.values()]
+            if rates := others if self._quota else [*others, self._present]:
+                ceiling.fit(now, rates)
+            if self.folkmoot_has_waiters:
+                self._schedule(context)
+            if not others and ceiling.used(now):
+                remaining.append(ceiling.due_ms(ceiling.burst) - now.log)
+            elif not others:
+                self._ceiling = None
+        if waits := [wait_ms for wait_ms in remaining if wait_ms is not None]:
+            context.set_deadline(_METERS, context.time + min(waits))
 
-    def _reserve_for_all(self, context: Context) -> None:
-        """Empty the queue at the present rate. Waiters beyond `SERVED_MAX` must ask again."""
-        self._serve(context, until=math.inf)
-        context.worked(len(self._queue))
-        while self._queue:
-            session, request, _ = self._queue.first()
-            self._queue.remove(session, request)
+    def _dismiss(self, context: Context, queue: PermitQueue) -> None:
+        """Empty a queue. Its waiters must ask again."""
+        context.worked(len(queue))
+        while queue:
+            session, request, _ = queue.first()
+            queue.remove(session, request)
             context.publish(session, ABSENT, [request], keep=True)
 
     def _accrual(self, count: int) -> int:
@@ -477,7 +607,12 @@ class RateLimiterMachine(ConfigurableMachine):
             raise BadCommand("this rate limiter is a quota, which has no queue: pass its window")
         if count > self._burst:
             raise LimitExceeded(f"{count} at once are more than the burst of {self._burst}")
-        return min(self._wait_ms(context, self._queue.permits + count), LONGEST)
+        permits = self._queue.permits + count
+        wait_ms = self._wait_ms(context, permits)
+        if self._ceiling:
+            permits += self._lanes.due_permits(context.time)
+            wait_ms = max(wait_ms, self._ceiling.due_ms(permits) - context.time)
+        return min(wait_ms, LONGEST)
 
     def _check_backlog(self, context: QueryContext, count: int) -> None:
         if self._ahead(context, self._queue.permits + count) > LONGEST:
@@ -485,21 +620,53 @@ class RateLimiterMachine(ConfigurableMachine):
 
     def _due_ms(self) -> int:
         """Return when the first waiter is due, or without one, when the burst is replenished."""
-        due = self._next
         if self._queue:
-            count = min(self._queue.first()[2], self._burst)  # the burst may have been lowered
-            due += self._accrual(count) - self._accrual(self._burst)
-        return max(0, -(-due // SCALE))
+            return self._first_due_ms(self._present, self._queue)
+        return -(-self._next // SCALE)
 
-    def _serve(self, context: Context, *, until: float = 0) -> None:
+    def _first_due_ms(self, rate: Rate, queue: PermitQueue) -> int:
+        """Return when both its rate and the ceiling admit a queue's first waiter."""
+        count = _first_count(rate, queue)
+        return max(rate.due_ms(count), self._ceiling.due_ms(count) if self._ceiling else 0)
+
+    def _next_turn(self, now_ms: int) -> tuple[Rate, PermitQueue]:
+        """Return the queue to serve next: that of the oldest waiter whom its own rate admits."""
+
+        def rank(turn: tuple[Rate, PermitQueue]) -> tuple[int, int]:
+            rate, queue = turn
+            return max(now_ms, rate.due_ms(_first_count(rate, queue))), queue.first_arrival()
+
+        turns = [
+            (self._present, self._queue),
+            *((one.bucket, one.queue) for one in self._lanes.values()),
+        ]
+        return min((turn for turn in turns if turn[1]), key=rank)
+
+    def _serve_lanes(self, context: Context) -> None:
+        """Grant permits to the due waiters of all rates, each as the present one."""
+        config = self.folkmoot_config()
+        for _ in range(min(sum(map(len, self._queues)), SERVED_MAX)):
+            rate, queue = self._next_turn(context.time)
+            if self._first_due_ms(rate, queue) > context.time:
+                break
+            if queue is not self._queue:
+                limit = {"rate": rate.rate, "per_ms": rate.per // SCALE, "burst": rate.burst}
+                self._switch(context, limit)
+            self._serve(context, most=1)
+        if config != self.folkmoot_config():
+            self._switch(context, config)
+        self._prune_meters(context)
+
+    def _serve(self, context: Context, *, until: float = 0, most: int | None = None) -> None:
         """Grant permits to the waiters that are due, and reserve for those due by log time `until`.
 
-        Handle at most `SERVED_MAX` waiters. Drop a waiter whose session has ended, or has left
-        earlier permits unconfirmed for more than `CONFIRM_MS`.
+        Handle at most `most` waiters, or `SERVED_MAX`. Drop a waiter whose session has ended, or
+        has left earlier permits unconfirmed for more than `CONFIRM_MS`.
         """
         queue, now = self._queue, context.time
-        for _ in range(min(len(queue), SERVED_MAX)):
-            wait_ms = max(0, self._due_ms() - now)
+        for _ in range(min(len(queue), most or SERVED_MAX)):
+            due_ms = self._due_ms()
+            wait_ms = max(0, due_ms - now)
             if wait_ms and now + wait_ms > until:
                 break
             session, request, count = queue.first()
@@ -515,17 +682,31 @@ class RateLimiterMachine(ConfigurableMachine):
             accrual = min(self._accrual(count), LONGEST)
             start = max(self._next, (now - CATCH_UP_MS) * SCALE)
             self._next = min(start + accrual, now * SCALE + LONGEST)
+            # `due_ms` is rounded up, which would lower a rate of several permits a millisecond.
+            self._charge_ceiling(max(due_ms - 1, now - CATCH_UP_MS), min(count, self._burst))
             self._charge_meters(context, count)
             grant = [request, wait_ms, self._next, accrual // SCALE, now, must_confirm]
             context.publish(session, GRANTED, grant, keep=True)
 
     def _schedule(self, context: Context) -> None:
-        context.set_deadline(_FREE, self._due_ms())
+        turn = self._next_turn(context.time) if self._lanes else None
+        context.set_deadline(_FREE, self._first_due_ms(*turn) if turn else self._due_ms())
+
+    def _credit(self, context: Context, when: int) -> None:
+        """Move `_next` back for a refund, and return as many permits to the ceiling."""
+        if ceiling := self._ceiling:
+            credit = (self._next - when) * self._rate * ceiling.per // (self._per * ceiling.rate)
+            ceiling.next = max(0, ceiling.next - credit)
+        self._set(context, when)
 
     def _set(self, context: Context, when: int) -> None:
         context.accept()
         self._next = max(0, when)
         self._schedule(context)
+
+
+def _first_count(rate: Rate, queue: PermitQueue) -> int:
+    return min(queue.first()[2], rate.burst)  # the burst may have been lowered
 
 
 def _now(context: Any) -> Moment:

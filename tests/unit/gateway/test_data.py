@@ -152,6 +152,12 @@ async def test_a_quota_reports_what_remains_and_takes_refunds(api):
         assert (await api.do(f"POST rate-limiters/q/acquire?rate=10&{bad}")).status_code == 400
 
 
+async def test_a_quota_can_have_53_bits(api):
+    taken = await api.ok(f"POST rate-limiters/q/acquire?rate={2**53}&window=month&count={2**52}")
+    assert (taken["remaining"], taken["settings"]) == (2**52, {"rate": 2**53})
+    assert (await api.do(f"POST rate-limiters/r/acquire?rate={2**53}")).status_code == 400
+
+
 async def test_a_transaction_takes_all_limits_or_none(api):
     operations = [
         {"op": "rate_limiter.acquire", "name": "a", "rate": 5, "per": 9000},

@@ -51,3 +51,9 @@ def test_bad_arguments(limiter, line, text):
     code, _, error = limiter(line)
     assert code == ExitCode.USAGE
     assert text in error
+
+
+@pytest.mark.slow
+def test_take_creates_a_shared_directory(tmp_path):
+    words = ["limiter", "take", "traffic", "rate=5000000000", "window=day", "count=2000000000"]
+    assert run(["--url", f"shared://{tmp_path}/new", *words]) == ExitCode.OK
