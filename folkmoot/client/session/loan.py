@@ -218,7 +218,7 @@ class LentCommand(LentRequest):
         self.value, self.index = fields[2][0], fields[1] - closes
         if closes:
             self.changes = [partial(setattr, target, "known", False) for target in closed]
-        if (self._by_name or self._command.claim is not None) and not self._accept_changes():
+        if not self._accept_changes():
             return False
         commands, reads, seen_index, size_bytes, earlier_closes, _ = self._before
         self.progress = (
@@ -233,6 +233,9 @@ class LentCommand(LentRequest):
 
     def _accept_changes(self) -> bool:
         """Prepare what the result changes in the command's target. Return whether that worked."""
+        command = self._command
+        if (declared := command.target.declared) is not None and declared.by_handle:
+            self.changes = [*self.changes, declared.storing(command.arguments, command.body)]
         if self._by_name:
             return self._accept_opening()
         if self._command.claim is not None:

@@ -392,3 +392,19 @@ async def test_every_waiter_of_a_proxy_keeps_its_attempts(pair, has_lease):
     for task in taken:
         await task.fail()
     assert len(await once.dead()) == 3
+
+
+@pytest.mark.heavy
+def test_a_blocking_proxy_borrows_a_limit_only_until_it_is_stored(tmp_path):
+    url = f"shared://{tmp_path}"
+    with folkmoot.sync.open(url) as cluster, folkmoot.sync.open(url) as other:
+        for number in range(3):
+            name = f"c{number}"
+            declaring, plain = cluster.counter(name, bounds=(0, 1)), cluster.counter(name)
+            with pytest.raises(folkmoot.OutOfBounds):
+                plain.add(-1)
+            for _ in range(50):  # enough calls in a row to bypass the event loop
+                cluster.counter("warm").add()
+            declaring.add()
+            other.counter(name, bounds=(0, 5)).add()
+            assert plain.add() == 3
