@@ -7,7 +7,7 @@ import folkmoot
 from folkmoot.cli.contents.transfer.importing import Import
 from folkmoot.cli.contents.transfer.readers.source import Source
 from folkmoot.cli.contents.transfer.spool import open_spool
-from folkmoot.primitives.locking.rate_limiter_machine import GRANTED
+from folkmoot.primitives.locking.permit_ledger import GRANTED
 from tests.contracts.outcomes import data_rows
 from tests.contracts.outcomes.cell import Row
 

@@ -82,7 +82,7 @@ def test_a_caller_is_told_only_what_the_cluster_confirmed(row, fault, tally):
 def test_every_call_that_writes_has_a_row():
     exported = (getattr(folkmoot, name) for name in folkmoot.__all__)
     calls = {
-        method.__qualname__
+        re.sub(r"^(Cluster|Map)[A-Z]\w*", r"\1", method.__qualname__)  # each has several bases
         for owner in (*filter(inspect.isclass, exported), Membership, Registration, Locks, Consumer)
         for name, method in inspect.getmembers(owner, inspect.isfunction)
         if inspect.iscoroutinefunction(inspect.unwrap(method))

@@ -13,9 +13,9 @@ from folkmoot.core.protocol.codec import pack, unpack
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
-from folkmoot.primitives.locking import rate_limiter_machine
+from folkmoot.primitives.locking import permit_ledger
 from folkmoot.primitives.locking._shared_rates import LANES_MAX
-from folkmoot.primitives.locking.rate_limiter_machine import RateLimiterMachine
+from folkmoot.primitives.locking.permit_ledger import RateLimiterMachine
 from folkmoot.testing import simulate
 from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
 from tests.support.sampling import scaled
@@ -281,7 +281,7 @@ async def test_the_history_checker_covers_differing_limits(path, monkeypatch, fa
     if fault == "no ceiling":
         monkeypatch.setattr(RateLimiterMachine, "_charge_ceiling", lambda *_: None)
     elif fault == "no quota":
-        monkeypatch.setattr(rate_limiter_machine.Window, "charge", lambda *_: None)
+        monkeypatch.setattr(permit_ledger.Window, "charge", lambda *_: None)
     async with folkmoot.open("memory://") as cluster:
         for window in ["day", "month"] * 3:
             with suppress(folkmoot.RateLimited):

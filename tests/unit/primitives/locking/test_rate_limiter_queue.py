@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.primitives.locking import rate_limiter_machine
+from folkmoot.primitives.locking import permit_ledger
 from folkmoot.testing import simulate
 
 
@@ -82,7 +82,7 @@ def test_order_holds_across_clients():
 
 
 def test_callers_wait_for_room_in_a_full_queue(monkeypatch):
-    monkeypatch.setattr(rate_limiter_machine, "QUEUED_MAX", 3)
+    monkeypatch.setattr(permit_ledger, "QUEUED_MAX", 3)
     passed = []
 
     async def main(simulation):
