@@ -27,7 +27,6 @@ from .core.errors import BadCommand as BadCommand
 from .core.errors import BarrierBroken as BarrierBroken
 from .core.errors import ClosedError as ClosedError
 from .core.errors import CommandError as CommandError
-from .core.errors import ComputeFailed as ComputeFailed
 from .core.errors import ConditionFailed as ConditionFailed
 from .core.errors import ConfigError as ConfigError
 from .core.errors import ConnectionLost as ConnectionLost

@@ -102,12 +102,6 @@ class RateLimited(WouldBlock):
         return {"Retry-After": str(math.ceil(self.retry_after)), **self.allowance.headers}
 
 
-class ComputeFailed(FolkmootError):
-    """The function failed in another caller of `Map.get_or_compute()`, whose value was awaited."""
-
-    code = "compute_failed"
-
-
 class ConfigError(UsageError):
     """A setting is unknown, has an invalid value or conflicts with another setting."""
 

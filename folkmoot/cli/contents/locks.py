@@ -11,8 +11,8 @@ import click
 from folkmoot.cli.common.argument_types import NAME
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.core.diagnostics.printable import printable
-from folkmoot.server.reports.holders import KINDS, Lock, lock_of
+from folkmoot.core.diagnostics.printable import printable, shell_word
+from folkmoot.server.reports.holders import KINDS, Computation, Lock, computation_of, lock_of
 from folkmoot.server.reports.units import duration
 
 if TYPE_CHECKING:
@@ -42,7 +42,8 @@ class Task:
 def locks(options: Options, prefix: str, graph: bool) -> int:
     """List held locks, semaphores and elections whose names start with PREFIX.
 
-    Shows the type, holder, seconds held, and the numbers of holders and waiters. Queues that have
+    Shows the type, holder, seconds held, and the numbers of holders and waiters. A running
+    get_or_compute() is listed as MAP['KEY'], and deleting that key ends it. Queues that have
     running jobs are named on stderr.
     """
     from folkmoot.cli.common.connect import with_cluster
@@ -74,6 +75,13 @@ def locks(options: Options, prefix: str, graph: bool) -> int:
             right=["seconds", "holding", "waiting"],
             empty="No lock is held." if busy else "Nothing is held.",
         )
+        computations = [one for one in found if isinstance(one, Computation)]
+        if computations and not options.json:
+            first = computations[0]
+            options.notice(
+                "if a computation hangs, end it by deleting its key, as in "
+                f"`folkmoot del {shell_word(first.map)} {shell_word(first.key)}`"
+            )
         if busy:
             more = f" and {len(busy) - QUEUES_NAMED} more" if len(busy) > QUEUES_NAMED else ""
             options.notice(
@@ -151,10 +159,16 @@ def _lines(text: str, branches: Sequence[Branch]) -> Iterator[str]:
 
 
 async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[Lock]:
-    """Describe the lock-like resources under `prefix` that have a holder or a waiter."""
+    """Describe the computations, and the held or awaited lock-like resources, under `prefix`."""
+    from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
+
     answers = await _describe_open(cluster, prefix, KINDS, timeout_s)
     found = (lock_of(info.name, info.type_name, answer) for info, answer in answers)
-    return [lock for lock in found if lock.holders or lock.waiting]
+    locks = [lock for lock in found if lock.holders or lock.waiting]
+    maps = await _describe_open(
+        cluster, prefix, HISTORY_TYPES, timeout_s, ("folkmoot_computations", None)
+    )
+    return locks + [computation_of(info.name, one) for info, states in maps for one in states]
 
 
 async def _busy_queues(cluster: Cluster, prefix: str, timeout_s: float) -> list[str]:
@@ -166,7 +180,11 @@ async def _busy_queues(cluster: Cluster, prefix: str, timeout_s: float) -> list[
 
 
 async def _describe_open(
-    cluster: Cluster, prefix: str, kinds: Container[str], timeout_s: float
+    cluster: Cluster,
+    prefix: str,
+    kinds: Container[str],
+    timeout_s: float,
+    query: tuple[Any, ...] = ("describe",),
 ) -> list[tuple[ResourceInfo, Any]]:
     """Describe the resources of these types that some session has open, in order of name."""
     import anyio
@@ -184,9 +202,9 @@ async def _describe_open(
             info.name, info.type_name, info.type_version, info.config
         )
         try:
-            answer, _ = await resource.query("describe", timeout=timeout_s)
+            answer, _ = await resource.query(*query, timeout=timeout_s)
         except (ResourceDeleted, BadCommand):
-            return  # deleted meanwhile, or a custom machine without that query
+            return  # deleted meanwhile, or a custom machine or older server without that query
         found[info.name] = info, answer
 
     for start in range(0, len(wanted), AT_ONCE):

@@ -6,22 +6,24 @@ Pure: no I/O, no clock, no randomness.
                folkmoot_store(request, key, value, ttl) -> revision, or nil if it comes too late
                folkmoot_stop_waiting(request) -> whether it was waiting
                folkmoot_end_computing(request, failure)
+    queries    folkmoot_computations(key or nil) -> the running computations
     events     done [request, outcome]
 
 An outcome is true if the caller is to compute the value, false if it is to read the key again, or
-the text of a failure. A computation ends with any write or deletion of its key, even if the key is
-absent, and its result is then discarded. It also ends with its session. The waiters then ask again,
-and the first of them takes over.
+the text of a failure, which only clients of 0.10.0 send. A computation ends with any write or
+deletion of its key, even if the key is absent, and its result is then discarded. It also ends with
+its session. The waiters then ask again, and the first of them takes over.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Annotated, Any
+from itertools import islice
+from typing import Annotated, Any, TypedDict
 
 from folkmoot.core.state.contract.signature import Key, Request, Size, Value
-from folkmoot.core.state.machine import Context, command, frees
-from folkmoot.primitives.base.waiting_machine import WaitList
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
+from folkmoot.primitives.base.waiting_machine import LISTED_MAX, WaitList
 from folkmoot.primitives.maps._expiry import TimeToLive
 from folkmoot.primitives.maps.history_machine import HistoryMachine
 
@@ -29,23 +31,38 @@ COMPUTING_COMMANDS = frozenset(
     {"folkmoot_compute", "folkmoot_store", "folkmoot_stop_waiting", "folkmoot_end_computing"}
 )
 FAILURE_BYTES_MAX = 256
+START_TIME_LEVEL = 10
+"""From this feature level, a computation records when it began."""
 _Caller = tuple[int, int]
 """A session and its request."""
 _HISTORY_FIELDS = 3
 """The length of the base class's `remainder`."""
 
 
+class ComputationState(TypedDict):
+    """A running computation, as `folkmoot_computations` reports it."""
+
+    key: str
+    session: int
+    client: str
+    running_ms: int | None
+    """None if it began below START_TIME_LEVEL."""
+    waiting: int
+
+
 class Computations(WaitList[str]):
     """The callers that compute or await a value. `all` maps each to its key.
 
     - `by_key` lists the same callers, in order of arrival. The first of a key is computing.
+    - `started` has the log time at which a computation began, and only for keys in `by_key`.
     """
 
-    __slots__ = ("by_key",)
+    __slots__ = ("by_key", "started")
 
     def __init__(self) -> None:
         super().__init__()
         self.by_key: dict[str, dict[_Caller, None]] = {}
+        self.started: dict[str, int] = {}
 
     def add(self, session: int, request: int, wanted: str) -> None:
         """Add a caller."""
@@ -59,11 +76,26 @@ class Computations(WaitList[str]):
             del self.by_key[key][session, request]
             if not self.by_key[key]:
                 del self.by_key[key]
+                self.started.pop(key, None)
         return key
 
     def is_computing(self, caller: _Caller) -> bool:
         """Return whether a caller is the first of its key."""
         return caller in self.all and next(iter(self.by_key[self.all[caller]])) == caller
+
+    def snapshot(self) -> list[list[Any]]:
+        """Return [session, request, key] for each caller, plus any start time if it computes."""
+        rows: dict[_Caller, list[Any]] = {one: [*one, key] for one, key in self.all.items()}
+        for key, time in self.started.items():
+            rows[next(iter(self.by_key[key]))].append(time)
+        return list(rows.values())
+
+    def restore(self, rows: list[list[Any]]) -> None:
+        """Load the result of `snapshot`."""
+        for session, request, key, *started in rows:
+            self.add(session, request, key)
+            if started:
+                self.started[key] = started[0]
 
 
 class ComputingMachine(HistoryMachine):
@@ -94,7 +126,11 @@ class ComputingMachine(HistoryMachine):
             context.folkmoot_track_record()
         self._folkmoot_computing, self.has_record = callers, True
         callers.add(context.session, request, key)
-        return (True, context.index) if len(callers.by_key[key]) == 1 else None
+        if len(callers.by_key[key]) > 1:
+            return None
+        if context.folkmoot_level >= START_TIME_LEVEL:
+            callers.started[key] = context.time
+        return True, context.index
 
     @command
     def folkmoot_store(
@@ -132,6 +168,33 @@ class ComputingMachine(HistoryMachine):
         else:
             self.folkmoot_stop_waiting(context, request)
 
+    @query
+    def folkmoot_computations(
+        self, context: QueryContext, key: str | None
+    ) -> list[ComputationState]:
+        """Describe the computation of one key, or else the oldest LISTED_MAX computations."""
+        callers = self._folkmoot_computing or Computations()
+        keys = islice(callers.by_key, LISTED_MAX) if key is None else callers.by_key.keys() & {key}
+        found: list[ComputationState] = []
+        for one in keys:
+            (session, _), started = next(iter(callers.by_key[one])), callers.started.get(one)
+            found.append(
+                ComputationState(
+                    key=one,
+                    session=session,
+                    client=context.client_name(session),
+                    running_ms=None if started is None else context.time - started,
+                    waiting=len(callers.by_key[one]) - 1,
+                )
+            )
+        return found
+
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the values that the session is computing. The result is empty if there is none."""
+        callers = self._folkmoot_computing or Computations()
+        count = sum(callers.is_computing((session, one)) for one in callers.of_session(session))
+        return {"computations": count} if count else {}
+
     def session_ended(self, context: Context, session: int) -> None:
         """End the session's subscriptions, computations and waits."""
         self.cut_subscriptions(context, session)
@@ -147,7 +210,7 @@ class ComputingMachine(HistoryMachine):
         history = super().remainder()
         if not self._folkmoot_computing:
             return history
-        callers = [[*caller, key] for caller, key in self._folkmoot_computing.all.items()]
+        callers = self._folkmoot_computing.snapshot()
         return [*(history or ()), callers]  # nesting the history could exceed the codec's depth
 
     def restore_remainder(self, data: Any) -> None:
@@ -156,8 +219,7 @@ class ComputingMachine(HistoryMachine):
         if data is not None and len(data) != _HISTORY_FIELDS:
             *data, callers = data
             self._folkmoot_computing = Computations()
-            for caller in callers:
-                self._folkmoot_computing.add(*caller)
+            self._folkmoot_computing.restore(callers)
         if data:
             super().restore_remainder(data)
 

@@ -687,8 +687,8 @@ class MapMachine(ComputingMachine):
             self._folkmoot_record(context, MISSED)
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Return the number of keys that a session owns."""
-        return {"keys": len(self._owned.get(session, ()))}
+        """Return the number of keys that a session owns, and of values that it is computing."""
+        return {"keys": len(self._owned.get(session, ())), **super().owned_by(session)}
 
     def keeps_open(self, context: Context, session: int) -> bool:
         """Return whether the session owns a key."""

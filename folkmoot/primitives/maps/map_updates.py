@@ -23,7 +23,7 @@ from folkmoot.primitives.base.options import (
     WriteOptions,
     time_to_live,
 )
-from folkmoot.primitives.maps._computing import compute_and_store, take_turn
+from folkmoot.primitives.maps._computing import Computation
 from folkmoot.primitives.maps._modify_turns import back_off, turn
 from folkmoot.primitives.maps.computing_machine import ComputingMachine
 from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
@@ -168,10 +168,12 @@ class MapUpdates(MapAccess[V], Generic[V]):
         """Return a key's value. If the key is absent, compute the value once, and store it.
 
         Of all callers in all processes, one runs its function, and the others wait for the value.
-        If that caller gives up or its process dies, a waiter takes over.
+        If the function raises, only its own caller gets the exception, and a waiter takes over. The
+        same happens if that caller gives up or its process dies, but never because it is slow.
 
         If the key is written or deleted while the function runs, the result is returned to its own
-        caller, but not stored.
+        caller, but not stored. A caller that has waited for two computations without getting a
+        value runs its own function, and that result is not stored either.
 
         Args:
             key: The key.
@@ -181,9 +183,7 @@ class MapUpdates(MapAccess[V], Generic[V]):
                 interrupt this caller's function.
 
         Raises:
-            ComputeFailed: The function raised in the caller that ran it, or its value could not be
-                stored. That caller gets the original error.
-            OperationTimeout: The timeout expired.
+            OperationTimeout: The timeout expired. The message names the client that is computing.
         """
 
         async def compute() -> V:
@@ -222,12 +222,13 @@ class MapUpdates(MapAccess[V], Generic[V]):
             with self._client.transactions.allowing_writes():
                 await self._change(ComputingMachine.folkmoot_store, request, key, data, ttl_ms)
 
+        computation = Computation(self._resource, key, left)
         while True:
             left_s = left.seconds()
             read_s = left_s if left_s is None else max(left_s, LAST_ANSWER_S)
             data, _ = await self._read(MapMachine.get, key, timeout=read_s)
-            if data is None and (request := await take_turn(self._resource, key, left)):
-                data = await compute_and_store(self._resource, key, request, encoded, store)
+            if data is None and await computation.take_turn():
+                data = await computation.run(encoded, store)
             if data is not None:
                 return self._values.decode(key, data)
 

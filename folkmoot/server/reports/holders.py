@@ -1,4 +1,4 @@
-"""The holders and waiters of locks, semaphores, elections and schedules, in one format."""
+"""The holders and waiters of locks, semaphores, elections, schedules and computations."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class Party:
 
     client: str
     session: int
-    seconds: float
-    """How long the party has held the resource, or waited for it."""
+    seconds: float | None
+    """How long the party has held the resource, or waited for it, if that is known."""
     token: int = 0
     candidate: int = 0
     """The party's candidate number in an election, else 0."""
@@ -40,6 +40,23 @@ class Lock:
     waiting: int
     waiters: list[Party]
     """The first waiters in the queue. `waiting` is the total number."""
+
+
+@lazy_attrs.frozen
+class Computation(Lock):
+    """A running `get_or_compute()`. Its waiters are counted, but not listed."""
+
+    map: str
+    key: str
+
+
+def computation_of(map_name: str, state: dict[str, Any]) -> Computation:
+    """Build a `Computation` from one item of a map's `folkmoot_computations` result."""
+    key, running_ms = state["key"], state["running_ms"]
+    seconds = None if running_ms is None else running_ms / 1000
+    holders = [Party(state["client"], state["session"], seconds)]
+    name = f"{map_name}[{key!r}]"
+    return Computation(name, "computation", holders, state["waiting"], [], map_name, key)
 
 
 def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:

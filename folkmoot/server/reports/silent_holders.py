@@ -37,6 +37,8 @@ def advice_for_holder(holder: ProcessHolder) -> str:
     advice = f"{remedy[0].upper()}{remedy[1:]}."
     if not holder["has_ended"]:  # otherwise, it may be running and sending heartbeats
         advice += f" {_PREVENTION}"
+    if any(word == "computations" for word, _, _ in holder["items"]):
+        advice += " Deleting a key ends its computation: `folkmoot locks` lists the keys."
     if all(type_name in _TYPES_WITH_TTL for _, type_name, _ in holder["items"]):
         advice += (
             " To limit how long Python code holds these, pass ttl= to hold(), worker() or run()."

@@ -29,6 +29,7 @@ HOLDERS = {
     "election 'held'": "with cluster.election('held').lead(): work()",
     "a job of queue 'held'": "q = cluster.queue('held'); q.put(1); q.worker(work).wait()",
     "a cursor of topic 'held'": "with cluster.topic('held').cursor('billing'): work()",
+    "a computation in map 'held'": "cluster.map('held').get_or_compute('key', work)",
     "schedule 'held'": "cluster.schedule('held', '* * * * * *').run(work)",
 }
 
@@ -55,7 +56,8 @@ def test_check_and_doctor_report_a_silent_holder(shared, held):
     [advice] = [one["advice"] for one in json.loads(findings) if held in one["text"]]
     assert f"Kill process {holder.pid}," in advice
     assert 'session_lifetime="heartbeat"' in advice
-    assert ("ttl=" in advice) == ("election" not in held and "cursor" not in held)
+    assert ("ttl=" in advice) == all(one not in held for one in ("election", "cursor", "map"))
+    assert ("Deleting a key ends its computation" in advice) == ("map" in held)
 
 
 def test_a_silent_party_of_a_double_barrier_is_reported(shared):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import anyio
 
 import folkmoot
@@ -58,3 +60,18 @@ async def test_the_lock_listing_has_the_holders_and_waiters_of_held_resources() 
             assert [one.session for one in found["book"].waiters] == [cluster.client.session_id]
             assert await gather_tasks(cluster, 10) == []
             assert [one.name for one in await gather_locks(cluster, "bo", 10)] == ["book", "boss"]
+
+
+def test_a_computation_is_listed_until_its_key_is_deleted(shell, application):
+    def compute():
+        [row] = json.loads(shell("--json locks"))
+        assert (row["type"], row["map"], row["key"]) == ("computation", "rates", "euro")
+        assert row["holder"] == row["holders"][0]["client"] != ""
+        assert row["seconds"] >= 0
+        assert "rates['euro']" in shell("locks")
+        shell("del rates euro", code=None)
+        assert json.loads(shell("--json locks")) == []
+        return 1
+
+    assert application.map("rates").get_or_compute("euro", compute) == 1
+    assert not application.map("rates").contains("euro")

@@ -12,6 +12,8 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.testing import simulate
 
+TIMED_OUT = r"\(session \d+\) is still computing the value; if it hangs, delete the key"
+
 
 class Service:
     """A slow function that counts its calls."""
@@ -63,14 +65,52 @@ async def test_the_value_expires_and_the_map_is_removed(cluster):
     [(OSError("password"), OSError), (bytes(2 << 20), folkmoot.TooLarge)],
     ids=["raises", "too large"],
 )
-async def test_waiters_fail_at_once_with_the_function(cluster, result, error):
-    cache, service = cluster.map("cache"), Service(result)
-    first, *others = await outcomes_of(cache, service, 20)
-    assert (type(first), service.calls) == (error, 1)
-    assert {type(one) for one in others} == {folkmoot.ComputeFailed}
-    assert error.__name__ in str(others[0])
-    assert "password" not in str(others[0])
+async def test_each_caller_gets_the_error_of_its_own_function(cluster, result, error):
+    cache, service, started = cluster.map("cache"), Service(result), anyio.current_time()
+    assert [type(one) for one in await outcomes_of(cache, service, 20)] == [error] * 20
+    assert service.calls == 20
+    assert anyio.current_time() - started < 7  # two computations in turn, then all others at once
     assert await cache.get_or_compute("key", Service()) == "value"
+
+
+async def test_one_waiter_takes_over_after_a_failure(cluster):
+    cache, service = cluster.map("cache"), Service()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(outcomes_of, cache, Service(OSError()), 1)
+        await anyio.sleep(1)
+        assert await outcomes_of(cache, service, 20) == ["value"] * 20
+    assert service.calls == 1
+
+
+async def test_a_waiter_takes_over_after_a_failure_in_a_worker_of_0_10(cluster):
+    cache = cluster.map("cache")
+    resource = cluster.client.resource("cache", "map")
+    await resource.command("folkmoot_compute", 999, "key")
+
+    async def fail():
+        await anyio.sleep(1)
+        await resource.command("folkmoot_end_computing", 999, "OSError")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(fail)
+        service = Service()
+        assert await outcomes_of(cache, service, 5) == ["value"] * 5
+    assert (service.calls, await cache.get("key")) == (1, "value")
+
+
+async def test_no_caller_starves_while_the_key_is_often_deleted(cluster):
+    cache, started = cluster.map("cache"), anyio.current_time()
+
+    async def delete_twice():
+        for _ in range(2):
+            await anyio.sleep(1)
+            await cache.delete("key")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(delete_twice)
+        assert await outcomes_of(cache, Service(), 20) == ["value"] * 20
+    assert anyio.current_time() - started < 5
+    assert not await cache.contains("key")
 
 
 CHANGES = {
@@ -132,7 +172,7 @@ async def test_a_waiter_times_out_and_takes_over_after_a_cancellation(cluster):
         tasks.start_soon(impatient)
         await anyio.sleep(1)
         for timeout in 0, 1:
-            with pytest.raises(folkmoot.OperationTimeout, match="still computing"):
+            with pytest.raises(folkmoot.OperationTimeout, match=TIMED_OUT):
                 await cache.get_or_compute("key", service, timeout=timeout)
         assert await outcomes_of(cache, service, 5) == ["value"] * 5
     assert service.calls == 1
