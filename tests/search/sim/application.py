@@ -30,6 +30,7 @@ from folkmoot.core.types import Consistency
 from tests.search.sim.across import AcrossWork
 from tests.search.sim.every_primitive import PrimitiveWork
 from tests.search.sim.fragile import FragileWork
+from tests.search.sim.keyed_writes import KeyedWork
 from tests.search.sim.leases import LeaseWork
 from tests.search.sim.map_history import start_history_work
 from tests.support.tables import TABLES
@@ -161,6 +162,7 @@ class Application:
         self._across.start()
         self._leases.start()
         start_history_work(self)
+        KeyedWork(self).start()
         self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)
 
     def repeat(self, rate: float, act: Callable[[], None]) -> None:
@@ -258,13 +260,16 @@ class Application:
 
     def _together(self, parts: list[tuple[Any, ...]]) -> list[Call]:
         """Issue a transaction. Each part has the arguments of a `Call`."""
-        core = self.client.core
-        marker = core.targets.directory, "together", (len(parts),)
-        calls = [Call(self.client, *one) for one in (marker, *parts)]
+        marker = self.client.core.targets.directory, "together", (len(parts),)
+        return self._in_one_frame([marker, *parts])[1:]
+
+    def _in_one_frame(self, parts: list[tuple[Any, ...]]) -> list[Call]:
+        """Issue a marker and its commands. Each part has the arguments of a `Call`."""
+        calls = [Call(self.client, *one) for one in parts]
         self.pending.update(dict.fromkeys(calls))
         self.last_call = calls[-1]
-        core.pipeline.issue_together(calls)
-        return calls[1:]
+        self.client.core.pipeline.issue_together(calls)
+        return calls
 
     def _write(self) -> None:
         rng = self.rng

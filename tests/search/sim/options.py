@@ -215,6 +215,9 @@ class Options:
     across_rate: float = 0.0
     """Each client's rate of steps in `across.py`, such as nested locks and transactions."""
 
+    keyed_rate: float = 0.0
+    """Each client's rate of writes with an idempotency key, which other clients repeat."""
+
     lease_rate: float = 0.0
     """Each client's rate of lease operations. If it is nonzero, servers have wall clocks and boot
     IDs, and a power cut makes a server's clock jump.

@@ -34,6 +34,7 @@ from tests.search.sim.checks.durability import (
 from tests.search.sim.checks.encryption import RotationEnds
 from tests.search.sim.checks.events import EventsOnceInOrder
 from tests.search.sim.checks.invariants import InvariantsHold
+from tests.search.sim.checks.keyed_writes import OncePerKey
 from tests.search.sim.checks.leases import (
     AbsentWaitersLeave,
     LeasesAreSecret,
@@ -80,6 +81,7 @@ CHECKERS: list[type[Checker]] = [
     SameAnswers,
     OneDigest,
     ExactlyOnce,
+    OncePerKey,
     AllOrNone,
     SoldTogether,
     OneOfSeveral,
