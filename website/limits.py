@@ -14,6 +14,7 @@ from folkmoot.primitives.data import counter_machine, id_generator_machine, list
 from folkmoot.primitives.locking import lock_machine, permit_ledger, semaphore_machine
 from folkmoot.primitives.maps import counter_map_machine, map_history, map_machine
 from folkmoot.primitives.messaging import (
+    _backlog,
     queue_jobs,
     queue_machine,
     queue_queries,
@@ -125,6 +126,9 @@ PRIMITIVES: dict[str, Rows] = {
         "`count=`": topic_machine.COUNT_MAX,
         "`bytes=`": size(topic_machine.BYTES_MAX),
         "`age=`": f"{topic_machine.AGE_MAX_MS // DAY_MS:,} days",
+        "A cursor's unread messages, without `bytes=`": (
+            f"{_backlog.BACKLOG_MAX:,} or {size(_backlog.BACKLOG_BYTES_MAX)}"
+        ),
         "Cursors": topic_machine.CURSORS_MAX,
         "Name of a cursor": size(_bound(topic_machine.CursorName)),
         "Consumers that wait for its cursors": _CLAIMS,

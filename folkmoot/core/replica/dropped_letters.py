@@ -1,4 +1,4 @@
-"""Logs the jobs that queues delete or pile up as dead letters, without flooding the log.
+"""Logs the jobs and messages that queues and topics delete or pile up, without flooding the log.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -12,7 +12,7 @@ from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
-from folkmoot.core.state.journal import DEAD_PILE, DROPPED, EXPIRED_JOB
+from folkmoot.core.state.journal import BACKLOG, DEAD_PILE, DROPPED, EXPIRED_JOB
 
 INTERVAL_S = 10.0
 
@@ -63,10 +63,27 @@ class DeadLettersPileUp(TraceEvent):
         )
 
 
+@lazy_attrs.frozen
+class BacklogGrows(TraceEvent):
+    """A cursor's backlog approaches the size at which its topic refuses new messages."""
+
+    severity: ClassVar[str] = "warning"
+    topic: str
+    count: int
+
+    def __str__(self) -> str:
+        return (
+            f"a cursor of topic {self.topic!r} is far behind, with {self.count} new unread "
+            "message(s), and publish() is refused once its backlog is full: run its consumer, or "
+            "delete the cursor if it is abandoned; `folkmoot doctor` names it"
+        )
+
+
 _EVENTS: dict[str, Callable[[str, int], TraceEvent]] = {
     DROPPED: DeadLettersDropped,
     EXPIRED_JOB: JobsExpired,
     DEAD_PILE: DeadLettersPileUp,
+    BACKLOG: BacklogGrows,
 }
 
 

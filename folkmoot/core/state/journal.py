@@ -58,7 +58,9 @@ EXPIRED_JOB = "folkmoot.expired"
 """The kind of note with which a queue reports that it has deleted an expired job."""
 DEAD_PILE = "folkmoot.dead_pile"
 """The kind of note with which a queue that keeps many dead letters reports another one."""
-COUNTED = frozenset({DROPPED, EXPIRED_JOB, DEAD_PILE})
+BACKLOG = "folkmoot.backlog"
+"""The kind of note with which a topic reports another message in a cursor's large backlog."""
+COUNTED = frozenset({DROPPED, EXPIRED_JOB, DEAD_PILE, BACKLOG})
 """The kinds of notes that go to `Applied.dropped`, and are not stored in the journal."""
 NAME_MAX = 100
 """`explain` returns this many of a resource's latest notes, whatever their kind.

@@ -81,6 +81,11 @@ class Retained(Disposable):
         first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
         return _page(self._messages[first : first + limit])
 
+    def count_after(self, revision: int) -> int:
+        """Return the number of messages after `revision`."""
+        first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
+        return len(self._messages) - first
+
     def last_stamped(self, stamp: int) -> int:
         """Return the number of the newest message whose stamp (its second field) is at most
         `stamp`.

@@ -21,6 +21,8 @@ class Cursor:
     grants: GrantQueue
     number: int = 0
     """The cursor's position in creation order, starting at 1. `Cursors.add` assigns it."""
+    name: str = ""
+    """`Cursors.add` assigns it."""
     is_deleted: bool = False
 
 
@@ -28,7 +30,7 @@ class Cursors:
     """Cursors by name, in order of creation.
 
     - Each cursor has a heap entry `(position, number, cursor)`, whose position is at most the
-      cursor's acknowledged revision. An acknowledgement does not touch the heap. Instead, `lowest`
+      cursor's acknowledged revision. An acknowledgement does not touch the heap. Instead, `slowest`
       updates a stale entry when it reaches the top, which happens at most once per acknowledgement.
     - At most half of the heap's entries belong to deleted cursors.
     - The heap is derived from the cursors. It is not replicated, and may differ between servers.
@@ -54,11 +56,11 @@ class Cursors:
         return self._by_name.get(name)
 
     def add(self, name: str, cursor: Cursor) -> None:
-        """Add a cursor and assign its number. The name must not be in use."""
+        """Add a cursor and assign its number and name. The name must not be in use."""
         assert name not in self._by_name, f"there is a cursor {name!r} already"
         self._by_name[name] = cursor
         self._numbered += 1
-        cursor.number = self._numbered
+        cursor.number, cursor.name = self._numbered, name
         heappush(self._heap, (cursor.acknowledged, cursor.number, cursor))
 
     def delete(self, name: str) -> Cursor | None:
@@ -73,6 +75,11 @@ class Cursors:
 
     def lowest(self) -> int | None:
         """Return the lowest acknowledged revision of any cursor, or None if there are none."""
+        slowest = self.slowest()
+        return None if slowest is None else slowest.acknowledged
+
+    def slowest(self) -> Cursor | None:
+        """Return the cursor that is furthest behind, and of several the one created first."""
         heap = self._heap
         while heap:
             position, number, cursor = heap[0]
@@ -81,5 +88,5 @@ class Cursors:
             elif position < cursor.acknowledged:
                 heapreplace(heap, (cursor.acknowledged, number, cursor))
             else:
-                return position
+                return cursor
         return None

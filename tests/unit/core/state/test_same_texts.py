@@ -23,7 +23,7 @@ replicated state, add its class or function to LOCAL, and delete its line.
 LOCAL = {
     # These stop one server, or go to its logs.
     *("MachineFault", "MachineMissing", "StorageCorrupt", "KnownFault", "check_known", "lacking"),
-    *("TraceEvent", "rescue_command"),
+    *("TraceEvent", "rescue_command", "text_for_operators"),
     # These check a machine's class when it is defined.
     *("Registry", "check_hooks", "_check_actions", "declared_action"),
     # A fault records the type of an exception, but not its text.

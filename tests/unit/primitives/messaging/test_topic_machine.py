@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded, NotHeld
 from folkmoot.primitives.base.retained import PAGE_BYTES_MAX
 from folkmoot.primitives.messaging import topic_machine
+from folkmoot.primitives.messaging._backlog import BACKLOG_MAX
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing.machine import Event
@@ -23,6 +24,7 @@ CONFIGS = st.sampled_from(
     [
         *({}, {"count": 1}, {"count": 3}, {"bytes": 5}, {"age_ms": 20}),
         *({"count": 2, "age_ms": 20}, {"count": 1, "bytes": 5, "age_ms": 20}),
+        {"count": 1, "bytes": 1 << 20},
     ]
 )
 
@@ -37,7 +39,7 @@ class TopicAgainstLists(RuleBasedStateMachine):
         self.patch.setattr(topic_machine, "HELD_COST_BYTES", topic_machine.BYTES_MAX)
         self.topic = Twins(TopicMachine, config)
         self.count = config.get("count", 1000)
-        self.count_max = max(self.count, held_max)
+        self.count_max = max(self.count, held_max) if "bytes" in config else BACKLOG_MAX
         self.bytes = config.get("bytes", 1 << 20)
         self.age = config.get("age_ms")
         self.alive = {1: 1, 2: 2, 3: 3}

@@ -1,0 +1,25 @@
+"""What `doctor` reports about a cursor that falls behind."""
+
+import json
+
+from folkmoot.primitives.messaging import _backlog
+
+
+def test_doctor_names_a_cursor_that_is_far_behind(shell, application, monkeypatch):
+    def findings_after(count):
+        for _ in range(count):
+            topic.publish("order")
+        found = json.loads(shell("--json doctor", code=None))
+        return [(one["state"], one["text"]) for one in found if one["topic"] == "cursor backlog"]
+
+    monkeypatch.setattr(_backlog, "BACKLOG_MAX", 8)
+    topic = application.topic("orders", count=1)
+    with topic.cursor("billing"):
+        pass
+    assert findings_after(2) == []
+    [(state, text)] = findings_after(1)
+    assert state == "WARNING"
+    assert text.startswith("topic 'orders': cursor 'billing' is 3 messages behind")
+    assert [state for state, _ in findings_after(5)] == ["CRITICAL"]
+    topic.delete_cursor("billing")
+    assert findings_after(0) == []
