@@ -231,3 +231,19 @@ def test_the_function_runs_in_the_calling_thread(tmp_path):
             cache.get_or_compute("other", Service())
         with pytest.raises(folkmoot.UsageError, match="would wait for itself"):
             cache.get_or_compute("other", lambda: cache.get_or_compute("other", int))
+
+
+@pytest.mark.heavy
+def test_each_thread_gets_its_own_exception(tmp_path):
+    def call(number):
+        def fail():
+            time.sleep(0.05)
+            raise KeyError(number)
+
+        with pytest.raises(KeyError) as raised:
+            cache.get_or_compute("key", fail)
+        return raised.value.args[0]
+
+    with folkmoot.sync.open(f"shared://{tmp_path}") as cluster, ThreadPoolExecutor(8) as pool:
+        cache = cluster.map("cache")
+        assert [*pool.map(call, range(8))] == [*range(8)]
