@@ -12,6 +12,8 @@ SILENCE_LEVEL = 9
 """From this feature level, a session with heartbeats also ends with its process, and a session with
 the process lifetime loses its memberships and its overdue grants when it falls silent.
 """
+ABANDON_LEVEL = 10
+"""The feature level from which a holder can give up a lock as if its session had expired."""
 SILENCED = "folkmoot_silenced"
 """The event that tells a session that a resource has dropped its members for their silence."""
 

@@ -26,7 +26,7 @@ _TTL_AT = {"lock": 2, "semaphore": 3, "read_write_lock": 3, "schedule": 3}
 """The position of `ttl_ms` among the arguments of the command that requests a grant."""
 _FIRES = "fire", "folkmoot_fire", "folkmoot_fire_requested"
 _BEGINS = "begin", "folkmoot_begin"
-_RELEASES = "release", "folkmoot_fail"
+_RELEASES = "release", "folkmoot_fail", "folkmoot_abandon"
 
 
 class Held(NamedTuple):

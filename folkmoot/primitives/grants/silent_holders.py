@@ -27,8 +27,8 @@ POLL_S = 2.0
 CHECKS_MAX = 100
 """The most resources that a client asks about in one poll. The others wait for later polls."""
 
-_HEARTBEAT = 'open its cluster with session_lifetime="heartbeat"'
-_TTL = f"acquire with ttl=, or {_HEARTBEAT}"
+_HEARTBEAT = 'open its cluster with session_lifetime="heartbeat" (FOLKMOOT_CLIENT_SESSION_LIFETIME)'
+_TTL = f"acquire with ttl= in Python, or {_HEARTBEAT}"
 _REMEDIES = {
     "lock": _TTL,
     "read_write_lock": _TTL,

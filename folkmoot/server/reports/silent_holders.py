@@ -40,7 +40,5 @@ def advice_for_holder(holder: ProcessHolder) -> str:
     if any(word == "computations" for word, _, _ in holder["items"]):
         advice += " Deleting a key ends its computation: `folkmoot locks` lists the keys."
     if all(type_name in _TYPES_WITH_TTL for _, type_name, _ in holder["items"]):
-        advice += (
-            " To limit how long Python code holds these, pass ttl= to hold(), worker() or run()."
-        )
+        advice += " To limit how long Python code holds these, pass ttl= to hold() or worker()."
     return advice

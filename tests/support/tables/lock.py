@@ -20,7 +20,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         ("release", [number]),
-        ("release", [number]),
+        ("release" if number % 4 else "folkmoot_abandon", [number]),
         ("break_lock", random.choice([[], [number]])),
         ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
@@ -57,7 +57,10 @@ TABLE = Table(
     use=use,
     wait=wait,
     operations=operations,
-    frees={"folkmoot_add_ttl", "withdraw", "release", "break_lock", "extend", "unsubscribe"},
+    frees={
+        *("folkmoot_add_ttl", "withdraw", "release", "folkmoot_abandon"),
+        *("break_lock", "extend", "unsubscribe"),
+    },
     filling=[("acquire", [1, 1000])],
     idle=[
         ("folkmoot_configure", [{}]),
@@ -67,6 +70,7 @@ TABLE = Table(
         ("extend", [1, 9]),
         ("withdraw", [1]),
         ("release", [1]),
+        ("folkmoot_abandon", [1]),
         ("break_lock", [1]),
     ],
     configs=[{"lock_delay_ms": 7}, {}],

@@ -68,3 +68,14 @@ async def test_a_ttl_from_extend_frees_a_scheduled_run_and_records_why(folkmoot_
         tasks.start_soon(schedule.run, job)
     assert found[0].worker is None
     assert found[0].last_run.error == "cut off: ttl"
+
+
+@pytest.mark.parametrize("kind", ["lock", "locks"])
+@pytest.mark.parametrize(("hang_s", "free_s"), [(9, 9), (30, 20)])
+async def test_a_hung_block_starts_the_lock_delay(folkmoot_cluster, kind, hang_s, free_s):
+    cluster, block = folkmoot_cluster, BLOCKS[kind]
+    await cluster.lock("x").configure(lock_delay=8)
+    waited_s = await seconds_until_free(
+        cluster, block(cluster, ttl=2), lambda: block(cluster), hang_s
+    )
+    assert waited_s == pytest.approx(free_s, abs=0.5)
