@@ -22,6 +22,7 @@ CALLS = {
     "folkmoot_level": (["c.folkmoot_level"], ["c.folkmoot_level = 1"]),
     "folkmoot_override": (["c.folkmoot_override('x')"], ["c.folkmoot_override(name='x')"]),
     "folkmoot_end_overrides": (["c.folkmoot_end_overrides()"], ["c.folkmoot_end_overrides(1)"]),
+    "folkmoot_carries": (["c.folkmoot_carries('x')"], ["c.folkmoot_carries()"]),
     "accept": (["c.accept"], ["c.accept(1)"]),
     "client_name": (["c.client_name(s)", "c.client_name(999)"], ["c.client_name([s])"]),
     "lives": (["c.lives(s)", "c.lives(s, 5)"], ["c.lives([s])", "c.lives(s, 'x')"]),
