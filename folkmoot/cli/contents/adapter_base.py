@@ -212,6 +212,10 @@ class Adapter(ABC):
         """Delete a key. Return the revision, if there is one. Raises KeyError if it is absent."""
         raise self.unsupported("del")
 
+    async def being_computed(self, keys: list[str]) -> list[str]:
+        """Return those of the keys for which a `get_or_compute()` is known to be running."""
+        return []
+
     async def delete_if(self, key: str, accepts: Accepts, flags: WriteFlags) -> int:
         """Like `delete`. Raises ConditionFailed unless the stored value is acceptable."""
         raise self.unsupported("del --if-value")

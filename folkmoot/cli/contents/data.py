@@ -303,7 +303,8 @@ def delete(
 ) -> int:
     """Delete KEY and print the revision. Exits with 1 if the key does not exist.
 
-    With --many, exits with 1 if none of the keys exists.
+    With --many, exits with 1 if none of the keys exists. If a get_or_compute() is computing a
+    key, the command ends that computation, and succeeds.
 
     KEY is a path in a tree, an index in a list, and an element in a set. Also exits with 1 if
     --if-value or --if-version does not match.
@@ -326,11 +327,13 @@ def delete(
 
     async def use(target: Adapter) -> None:
         revision: int | None
+        computed: list[str] = []
         try:
             if expected is not None:
                 accepts = _equal_to(expected, target, key, codec, type_)
                 revision = await target.delete_if(key, accepts, flags)
             elif typed is None:
+                computed = await target.being_computed([key])
                 revision = await target.delete(key, flags)
             else:
                 flags.only(target)
@@ -338,18 +341,28 @@ def delete(
                 data, _ = target.encode(values, typed, type_)
                 revision = await target.delete_value(key, data, values.codec)
         except KeyError:
-            raise await _absent(target, key if value is None else f"{key}={value}") from None
+            if not computed:
+                raise await _absent(target, key if value is None else f"{key}={value}") from None
+            revision = None
+            _tell_of_ended(options, target, computed)
         options.applied = "yes"
         _show_change(options, key, revision)
 
     return with_adapter(options, map_name, kind, use)
 
 
+def _tell_of_ended(options: Options, target: Adapter, keys: list[str]) -> None:
+    for key in keys:
+        options.notice(f"ended the computation of {key!r} in {target}")
+
+
 def _delete_many(options: Options, map_name: str, keys: list[str]) -> int:
     async def use(target: Adapter) -> None:
+        computed = await target.being_computed(keys)
         revision, count = await target.delete_many(keys)
-        if not count:
+        if not count and not computed:
             raise Absent(f"none of the {len(keys)} keys is in {target}")
+        _tell_of_ended(options, target, computed)
         options.applied = "yes"
         options.out.revision({"deleted": count, "revision": revision})
 

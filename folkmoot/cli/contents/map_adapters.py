@@ -23,6 +23,7 @@ from folkmoot.core.errors import (
     ConditionFailed,
     LimitExceeded,
     OperationTimeout,
+    PermissionDenied,
     UsageError,
 )
 from folkmoot.primitives.base.options import time_to_live
@@ -240,6 +241,17 @@ class MapAdapter(_Comparable):
             start = page.next
             for item in page.items.items():
                 yield item
+
+    async def being_computed(self, keys: list[str]) -> list[str]:
+        """Ask the map about one key, or about its oldest computations."""
+        key = keys[0] if len(keys) == 1 else None
+        try:
+            found, _ = await self.resource.query(
+                MapMachine.folkmoot_computations, key, timeout=self.timeout_s
+            )
+        except (BadCommand, PermissionDenied):  # a server of 0.10.0, or a caller who only writes
+            return []
+        return [one["key"] for one in found if one["key"] in keys]
 
     async def delete_many(self, keys: list[str]) -> tuple[int, int]:
         """Delete keys atomically, skipping absent ones. Return the revision and the count."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import anyio
+import pytest
 
 import folkmoot
 from folkmoot.cli.contents.locks import Task, draw, gather_locks, gather_tasks
@@ -62,14 +63,18 @@ async def test_the_lock_listing_has_the_holders_and_waiters_of_held_resources() 
             assert [one.name for one in await gather_locks(cluster, "bo", 10)] == ["book", "boss"]
 
 
-def test_a_computation_is_listed_until_its_key_is_deleted(shell, application):
+@pytest.mark.parametrize("delete", ["del rates euro", "del --many rates yen euro"])
+def test_a_computation_is_listed_until_its_key_is_deleted(shell, application, delete):
     def compute():
         [row] = json.loads(shell("--json locks"))
         assert (row["type"], row["map"], row["key"]) == ("computation", "rates", "euro")
         assert row["holder"] == row["holders"][0]["client"] != ""
         assert row["seconds"] >= 0
         assert "rates['euro']" in shell("locks")
-        shell("del rates euro", code=None)
+        assert "is not in" in shell("del rates yen", code=1)
+        assert "none of the" in shell("del --many rates yen pound", code=1)
+        shell(delete)
+        assert "ended the computation of 'euro' in map 'rates'" in shell.stderr
         assert json.loads(shell("--json locks")) == []
         return 1
 
