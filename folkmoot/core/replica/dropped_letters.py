@@ -69,13 +69,12 @@ class BacklogGrows(TraceEvent):
 
     severity: ClassVar[str] = "warning"
     topic: str
-    count: int
 
     def __str__(self) -> str:
         return (
-            f"a cursor of topic {self.topic!r} is far behind, with {self.count} new unread "
-            "message(s), and publish() is refused once its backlog is full: run its consumer, or "
-            "delete the cursor if it is abandoned; `folkmoot doctor` names it"
+            f"a cursor of topic {self.topic!r} is far behind, and publish() will be refused once "
+            "its backlog is full: run its consumer, or delete the cursor if it is abandoned; "
+            "`folkmoot doctor` names it"
         )
 
 
@@ -83,7 +82,7 @@ _EVENTS: dict[str, Callable[[str, int], TraceEvent]] = {
     DROPPED: DeadLettersDropped,
     EXPIRED_JOB: JobsExpired,
     DEAD_PILE: DeadLettersPileUp,
-    BACKLOG: BacklogGrows,
+    BACKLOG: lambda topic, _: BacklogGrows(topic),
 }
 
 

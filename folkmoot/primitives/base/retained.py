@@ -86,6 +86,11 @@ class Retained(Disposable):
         first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
         return len(self._messages) - first
 
+    def size_up_to(self, revision: int, count_max: int) -> int:
+        """Return the size of the oldest messages, up to `revision` and at most `count_max`."""
+        count = min(len(self) - self.count_after(revision), count_max)
+        return sum(len(one[2]) for one in self._messages[self._start : self._start + count])
+
     def last_stamped(self, stamp: int) -> int:
         """Return the number of the newest message whose stamp (its second field) is at most
         `stamp`.

@@ -446,7 +446,7 @@ class CommandRunner:
             if given:
                 directory.arguments.bind(context, resource, given, name)
             if note and is_binding(context, resource):
-                note = directory.arguments.lower_retention(resource, given)
+                note = directory.arguments.lower_retention(resource, given, context.folkmoot_level)
             self._changes.touch_resource(resource)
         context.enter(resource)
         value, size_bytes = carry(candidate.call(context.for_machine(), name, args))

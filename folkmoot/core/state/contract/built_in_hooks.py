@@ -54,6 +54,15 @@ class BuiltInHooks:
         """
         raise NotImplementedError(f"{type(self).__name__}.folkmoot_bind")
 
+    def folkmoot_declined(self, arguments: Mapping[str, Any], level: int) -> Collection[str]:
+        """Return the retention settings that are not set, and that these arguments may not set.
+
+        Args:
+            arguments: The arguments that a command carries.
+            level: The cluster's feature level.
+        """
+        return ()
+
     @property
     def folkmoot_was_configured(self) -> bool:
         """Whether an operator has set any setting."""

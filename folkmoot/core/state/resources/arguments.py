@@ -11,7 +11,8 @@ Before a command runs, its arguments are merged into `Resource.config`:
 - A *limit* replaces the stored value, if the command is one that limits apply to
   (`Machine.folkmoot_limited`). A command without the argument therefore gets the value that such a
   command last carried. The new value stays even if the machine then rejects the command.
-- *Retention* belongs to all readers, so an argument only raises it.
+- *Retention* belongs to all readers, so an argument only raises it. A machine can also decline
+  one that would take something from a reader (`Machine.folkmoot_declined`).
 
 The settings in effect are `Resource.config`, overridden by what `configure()` has set. A machine
 learns of a change through `folkmoot_bind`, and can ask `Context.folkmoot_carries` whether a command
@@ -33,6 +34,7 @@ from folkmoot.core.protocol.arguments import (
     limits_in,
 )
 from folkmoot.core.protocol.codec_record import without_claim
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.resources.session_limits import SessionLimits
 
@@ -78,8 +80,10 @@ class Arguments:
             self._change(dry, draft, config)
 
     def would_change(self, resource: Resource, given: Config, command: str) -> bool:
-        """Return whether `bind` could change the resource."""
-        return _takes_arguments(resource) and self._merged(resource, given, command) is not None
+        """Return whether `bind` could change the resource at the newest feature level."""
+        if not _takes_arguments(resource):
+            return False
+        return self._merged(resource, given, command, PROGRAM_LEVEL) is not None
 
     def opened(
         self, context: EntryContext, resource: Resource, session: int, given: Config
@@ -98,8 +102,8 @@ class Arguments:
             resource.session_limits = carried or None
             resource.note_contest()
 
-    def lower_retention(self, resource: Resource, given: Config) -> str | None:
-        """Return a note about the retention in `given` that is below the stored value."""
+    def lower_retention(self, resource: Resource, given: Config, level: int) -> str | None:
+        """Return a note about the retention in `given` that the resource has not taken."""
         differing = [
             name
             for name in RETENTION.intersection(given)
@@ -108,6 +112,8 @@ class Arguments:
         if not differing:
             return None
         stored, overrides = self._settings(resource, resource.config), self._overrides(resource)
+        for name in resource.machine.folkmoot_declined(given, level):
+            del stored[name]
         found = [
             f"{name} is {stored.get(name, 'not set')}, not {given[name]}"
             for name in sorted(differing)
@@ -140,7 +146,9 @@ class Arguments:
         self, context: EntryContext, resource: Resource, given: Config, command: str
     ) -> dict[str, Any] | None:
         """Return the configuration that the caller may give the resource, or None to keep it."""
-        config = self._merged(resource, given, command) if is_binding(context, resource) else None
+        if not is_binding(context, resource):
+            return None
+        config = self._merged(resource, given, command, context.folkmoot_level)
         if config is None or self._sessions.policy.allows(
             context.identity, "create", resource.name
         ):
@@ -150,7 +158,9 @@ class Arguments:
             raise _denied(context.identity, resource, given)
         return None
 
-    def _merged(self, resource: Resource, given: Config, command: str) -> dict[str, Any] | None:
+    def _merged(
+        self, resource: Resource, given: Config, command: str, level: int
+    ) -> dict[str, Any] | None:
         """Return the configuration with a command's arguments, or None if they change nothing."""
         config = resource.config
         if command in resource.machine.folkmoot_limited:
@@ -161,7 +171,8 @@ class Arguments:
         if retention:
             stored = self._settings(resource, config)  # which lacks the settings that have no limit
             raised = (name for name in retention if name in stored and given[name] > stored[name])
-            config = config | {name: given[name] for name in raised}
+            declined = resource.machine.folkmoot_declined(given, level)
+            config = config | {name: given[name] for name in raised if name not in declined}
         return None if config == resource.config else config
 
     def _change(self, context: Context, resource: Resource, config: dict[str, Any]) -> None:

@@ -74,6 +74,35 @@ async def test_an_explicit_size_drops_unread_messages(cluster, size):
 
 
 @pytest.mark.usefixtures("short_backlog")
+@pytest.mark.parametrize("size", [1 << 20, BYTES_DEFAULT, 2 * BYTES_DEFAULT, 1 << 30])
+async def test_a_later_size_argument_drops_nothing_and_gets_a_warning(cluster, size):
+    topic = await abandoned_with(cluster, 7)
+    later = cluster.topic("orders", count=3, bytes=size)
+    with pytest.warns(UserWarning, match=rf"bytes is not set, not {size}; .*configure\(bytes="):
+        await later.publish(7)
+    with pytest.raises(folkmoot.LimitExceeded, match=REFUSAL):
+        await later.publish("refused")
+    assert [one.value for one in await topic.tail(20)] == [*range(8)]
+    assert await topic.settings() == {"count": 3, "bytes": BYTES_DEFAULT, "age": None}
+
+
+@pytest.mark.usefixtures("short_backlog")
+async def test_a_size_argument_raises_the_retention_of_a_topic_without_a_cursor(cluster):
+    await cluster.topic("orders", count=2).publish("first")
+    with pytest.warns(UserWarning, match="bytes is not set"):
+        await cluster.topic("orders", bytes=BYTES_DEFAULT).publish("second")
+    topic = await abandoned_with(cluster, 0, bytes=2 * BYTES_DEFAULT)
+    assert (await topic.settings())["bytes"] == 2 * BYTES_DEFAULT
+
+
+def test_a_size_argument_applies_below_feature_level_10():
+    topic = Harness(TopicMachine, {})
+    topic.command(1, "consume", "billing", 1)
+    given = {"bytes": 2 * BYTES_DEFAULT}
+    assert [topic.machine.folkmoot_declined(given, level) for level in (9, 10)] == [(), ("bytes",)]
+
+
+@pytest.mark.usefixtures("short_backlog")
 async def test_an_explicit_age_drops_only_old_messages(cluster):
     topic = await abandoned_with(cluster, 8, age=10)
     with pytest.raises(folkmoot.LimitExceeded, match=REFUSAL):
@@ -109,12 +138,51 @@ async def test_a_transaction_publishes_all_of_its_messages_or_none(cluster, room
     assert (await counter.get(), (await topic.describe()).retained) == (room, 8)
 
 
+@pytest.fixture(params=["messages", "bytes"])
+async def full_topic(request, cluster, monkeypatch):
+    """A topic whose cursor is 8 messages of one byte behind, which is one of the limits."""
+    monkeypatch.setattr(
+        _backlog, "BACKLOG_MAX" if request.param == "messages" else "BACKLOG_BYTES_MAX", 8
+    )
+    monkeypatch.setattr(topic_machine, "BYTES_DEFAULT", 2)
+    monkeypatch.setitem(topic_machine.SETTINGS._defaults, "bytes", 2)
+    return await abandoned_with(cluster, 8)
+
+
+async def transact(cluster, *steps):
+    async with cluster.transaction() as t:
+        t.do(cluster.counter("handled").add)
+        for step in steps:
+            t.do(*step)
+
+
+async def test_a_transaction_can_use_the_room_that_its_acknowledgement_makes(cluster, full_topic):
+    async with full_topic.cursor("billing", auto_ack=False) as messages:
+        first, second = [((await anext(messages)).ack,) for _ in range(2)]
+        publish = full_topic.publish, 8
+        for steps in (publish, first), (first, publish, publish), (first, publish, publish, second):
+            with pytest.raises(folkmoot.LimitExceeded, match=REFUSAL):
+                await transact(cluster, *steps)
+        await transact(cluster, first, publish, second, publish)
+    assert [one.value for one in await full_topic.tail(20)] == [*range(2, 8), 8, 8]
+    assert await cluster.counter("handled").get() == 1
+
+
+async def test_an_acknowledgement_makes_no_room_while_another_cursor_is_behind(cluster, full_topic):
+    async with full_topic.cursor("audit", since=0):
+        pass
+    async with full_topic.cursor("billing", auto_ack=False) as messages:
+        message = await anext(messages)
+        with pytest.raises(folkmoot.LimitExceeded, match="cursor 'audit' has 8 unread"):
+            await transact(cluster, (message.ack,), (full_topic.publish, 8))
+
+
 @pytest.mark.usefixtures("short_backlog")
 async def test_the_log_warns_before_the_limit(cluster, caplog):
     topic = await abandoned_with(cluster, 3)
     assert "far behind" not in caplog.text
     await topic.publish(3)
-    assert "a cursor of topic 'orders' is far behind" in caplog.text
+    assert "a cursor of topic 'orders' is far behind, and publish() will be" in caplog.text
 
 
 @pytest.mark.usefixtures("short_backlog")
