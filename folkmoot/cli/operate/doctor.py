@@ -46,10 +46,9 @@ def doctor(options: Options, /, **given: Any) -> int:
     elections and lost sessions of the last five minutes. It does not measure the round trips of
     clients. For an administrator, or without TLS, it also checks each running member's settings,
     system resources and state machine versions, and reports dead letters, queues whose jobs are
-    failing, jobs that have kept others waiting for a minute, and topic cursors that are far behind.
-    Only an administrator is warned of broken resources, resources that changed when the log was
-    replayed, limits and quotas that are 80% used, and client credentials that expire within 21
-    days.
+    failing, and jobs that have kept others waiting for a minute. Only an administrator is warned
+    of broken resources, resources that changed when the log was replayed, cursors that are far
+    behind, limits and quotas that are 80% used, and client credentials that expire within 21 days.
 
     A token is watched until a later one is issued for its client, or the server restarts.
     Credentials that last under 21 days always cause a warning. For a script that connects only

@@ -33,6 +33,7 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cause
+from folkmoot.core.state.resources.backlog_census import BacklogCensus
 from folkmoot.core.state.resources.queue_census import COUNTED_TYPES, QueueCensus
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions.table import Session
@@ -65,6 +66,11 @@ class Changes:
         A machine that used a saved context at that point would change only this server's state.
         """
         self.queues = QueueCensus()
+        self.backlogs = BacklogCensus()
+        self._census_of: dict[str, QueueCensus | BacklogCensus] = {
+            **dict.fromkeys(COUNTED_TYPES, self.queues),
+            "topic": self.backlogs,
+        }
         self._deadlines = deadlines
         self._frozen_index = 0
         self._changed: dict[RecordKey, Session | Resource | None] = {}
@@ -86,8 +92,8 @@ class Changes:
             self.clear_resource()
             resource.touched = self.period
             self._note((RecordKind.RESOURCE, resource.id), resource)
-            if resource.type_name in COUNTED_TYPES:
-                self.queues.stale[resource.name] = resource
+            if census := self._census_of.get(resource.type_name):
+                census.stale[resource.name] = resource
 
     def touch_record(self, resource: Resource) -> None:
         """Note that a resource's metadata, such as its codec, is about to change.
@@ -114,8 +120,8 @@ class Changes:
         self.resources_added += 1
         resource.touched = max(resource.touched, self.period)
         self._changed[RecordKind.RESOURCE, resource.id] = resource
-        if resource.type_name in COUNTED_TYPES:
-            self.queues.stale[resource.name] = resource
+        if census := self._census_of.get(resource.type_name):
+            census.stale[resource.name] = resource
 
     def remove_session(self, session: Session) -> None:
         """Note that a session's record is to be removed."""
@@ -125,8 +131,8 @@ class Changes:
         """Note that a resource and its deadlines are about to be removed."""
         self.clear_resource()
         self._remove((RecordKind.RESOURCE, resource.id))
-        if resource.type_name in COUNTED_TYPES:
-            self.queues.forget(resource.name)
+        if census := self._census_of.get(resource.type_name):
+            census.forget(resource.name)
 
     @property
     def may_have_shrunk(self) -> bool:

@@ -126,6 +126,8 @@ class AdminApp:
       this server leads.
     * `limits`, `limits_refusing`: The `state` of a limit is `near` or `reached`. Only
       administrators see `limits`.
+    * `backlogs`, `backlogs_full`: A topic's cursor is far behind, or so far that `publish()` is
+      refused. Only administrators see `backlogs`.
     * `differing_resources`, `broken_resources`: A resource has diverged or is broken.
     * `silent_holders`: A stalled process on `shared://` keeps something that others wait for.
     * `members[].last_contact_s`, `stalled_s`, `round_trip_ms`, `state`, `snapshot`: On the leader:

@@ -20,6 +20,7 @@ from folkmoot.core.diagnostics.limits import (
     WARNING_PERCENT,
     largest_user_of,
 )
+from folkmoot.core.diagnostics.printable import shell_word
 from folkmoot.core.diagnostics.rescue_advice import rescue_command
 from folkmoot.core.diagnostics.server_texts import index_in
 from folkmoot.core.types import STALL_S
@@ -202,8 +203,26 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
     for holder in view.best["silent_holders"]:
         yield State.WARNING, describe_holder(holder), advice_for_holder(holder)
     yield from _differences(up)
+    yield from _backlogs(view)
     for text, advice in refusals(view):
         yield State.CRITICAL, text, advice
+
+
+def _backlogs(view: ClusterView) -> Iterator[Problem]:
+    """Yield a problem for each listed backlog, and one with the count of the other full ones."""
+    listed = view.best["backlogs"]
+    for one in listed:
+        advice = (
+            "Run the cursor's consumer, or remove an abandoned cursor with "
+            "`Topic.delete_cursor()`. To drop the oldest unread messages instead, run "
+            f"`folkmoot configure {shell_word(one['topic'])} bytes=SIZE`."
+        )
+        state = State.CRITICAL if one["is_full"] else State.WARNING
+        yield state, f"topic {one['topic']!r}: {one['text']}", advice
+    if count := view.best["backlogs_full"] - sum(one["is_full"] for one in listed):
+        topics = "more topic(s)" if listed else "topic(s)"
+        text = f"{count:,} {topics} refuse publish() because a cursor's backlog is full"
+        yield State.CRITICAL, text, "`folkmoot doctor` names some of them to an administrator."
 
 
 def _advice_for_broken(view: ClusterView) -> str:

@@ -126,6 +126,8 @@ NO_STATUS: Status = {
     "replay_differences": [],
     "limits": [],
     "limits_refusing": [],
+    "backlogs": [],
+    "backlogs_full": 0,
     "dead_links": [],
     "lost_index": 0,
     "loop": {},

@@ -13,7 +13,8 @@ Reading order:
 - `placeholders.py`: resources that only watches have used, whose settings are still open.
 - `directory.py`: the directory's commands and queries. `deadlock_search.py` serves `blocked`.
 - `resource_types.py` and `level_rules.py`: the known types, and the levels that commands need.
-- `codecs.py`, `owned_items.py` and `queue_census.py`: bookkeeping for individual resources.
+- `codecs.py` and `owned_items.py`: bookkeeping for individual resources.
+- `queue_census.py` and `backlog_census.py`: cached figures for monitoring.
 
 May import `core.state` and the layers below it.
 """

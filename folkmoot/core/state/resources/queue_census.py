@@ -1,4 +1,4 @@
-"""Cached figures of all queues, schedules and topics, so that monitoring reads only changed ones.
+"""Cached figures of all queues and schedules, so that monitoring reads only the changed ones.
 
 Pure: no I/O, no clock, no randomness. This is not replicated state.
 
@@ -25,8 +25,8 @@ AGES = "ready_age", "running_age", "blocked_age"
 """
 _TALLIES = *COUNTS, "dropped", "expired", "dead_max"
 FIGURES = _TALLIES + AGES
-COUNTED_TYPES = "queue", "schedule", "topic"
-FLAGS = "paused_queues", "paused_schedules", "failed_schedules", "filling_topics", "full_topics"
+COUNTED_TYPES = "queue", "schedule"
+FLAGS = "paused_queues", "paused_schedules", "failed_schedules"
 
 
 class QueueCensus:
@@ -41,10 +41,7 @@ class QueueCensus:
         """The queues that have changed since they were counted, in order of their first change."""
         self._columns: dict[str, dict[str, int]] = {figure: {} for figure in FIGURES}
         self.flagged: dict[str, dict[str, str]] = {flag: {} for flag in FLAGS}
-        """For each flag, the names that it applies to.
-
-        A failed schedule's value is its error, and a topic's value describes its backlog.
-        """
+        """For each flag, the names that it applies to. A failed schedule's value is its error."""
 
     def forget(self, name: str) -> None:
         """Remove a queue's figures."""
@@ -64,8 +61,6 @@ class QueueCensus:
                 resource.touched = 0
                 if resource.type_name == "queue":
                     self._store(resource.name, machine, now_ms)
-                elif resource.type_name == "topic":
-                    self._store_topic(resource.name, machine)
                 else:
                     self._store_schedule(resource.name, machine)
         return len(resources)
@@ -105,11 +100,6 @@ class QueueCensus:
         for figure, age_ms in zip(AGES, ages_ms, strict=True):
             if age_ms is not None:
                 self._columns[figure][name] = age_ms - now_ms
-
-    def _store_topic(self, name: str, machine: Any) -> None:
-        if (backlog := machine.folkmoot_backlog) and backlog.is_large:
-            flag = "full_topics" if backlog.is_full else "filling_topics"
-            self.flagged[flag][name] = backlog.text_for_operators()
 
     def _store_schedule(self, name: str, machine: Any) -> None:
         if machine.folkmoot_is_paused:
