@@ -11,7 +11,7 @@ from folkmoot.core.state.leases import table as lease_table
 from folkmoot.primitives.base import grant_machine, grant_queue, waiting_machine
 from folkmoot.primitives.coordination import barrier_machine, election_machine, latch_machine
 from folkmoot.primitives.data import counter_machine, id_generator_machine, list_machine
-from folkmoot.primitives.locking import lock_machine, permit_ledger, semaphore_machine
+from folkmoot.primitives.locking import _meters, lock_machine, permit_ledger, semaphore_machine
 from folkmoot.primitives.maps import counter_map_machine, map_history, map_machine
 from folkmoot.primitives.messaging import (
     _backlog,
@@ -107,9 +107,8 @@ PRIMITIVES: dict[str, Rows] = {
     "rate_limiter": {
         "`rate=` and `burst=`": permit_ledger.COUNT_MAX,
         "`rate=` of a quota": permit_ledger.QUOTA_MAX,
-        "Rates of one name that have waiters; further callers retry automatically": (
-            permit_ledger.LANES_MAX
-        ),
+        "Different windows that count under one name at once": _meters.METERS_MAX,
+        "Rates of one name that wait apart; further ones join the closest": permit_ledger.LANES_MAX,
         "Queued waiters; further callers retry automatically": permit_ledger.QUEUED_MAX,
     },
     "read_write_lock": {"Readers that hold the lock": grant_queue.HOLDERS_MAX, **_LOCK},

@@ -10,6 +10,7 @@ one kind, which is given as None.
 
 from __future__ import annotations
 
+from fractions import Fraction
 from typing import Any
 
 import attrs
@@ -48,6 +49,11 @@ class Rate:
     burst: int
     next: int
     """The log time in microseconds by which the permits counted so far will have accrued."""
+
+    @property
+    def speed(self) -> Fraction:
+        """The permits that accrue in a microsecond."""
+        return Fraction(self.rate, self.per)
 
     def used(self, now: Moment) -> int:
         """Return the number of permits that have not accrued again."""
@@ -117,6 +123,15 @@ class Window:
 
 Meter = Bucket | Window
 METERS_MAX = 8
+"""The most quotas that count at once, and the most former rates.
+
+A rate can be forgotten, because the ceiling still counts its permits. From `KINDS_LEVEL`, a further
+quota is refused instead.
+"""
+
+
+def _kind(name: str, meter: Meter) -> str:
+    return RATES if isinstance(meter, Bucket) else kind_of(name)
 
 
 class Meters(dict[str, Meter]):
@@ -135,17 +150,28 @@ class Meters(dict[str, Meter]):
             del self[min(rivals, key=lambda other: self[other].used(now))]
         self[name] = meter
 
+    def has_room_for_quota(self, now: Moment, name: str) -> bool:
+        """Return whether a quota can count without the loss of another's count."""
+        others = (one for other, one in self.items() if other != name and isinstance(one, Window))
+        return sum(one.used(now) > 0 for one in others) < METERS_MAX
+
+    def kinds(self, now: Moment) -> set[str]:
+        """Return the kinds of the limits that are still counted."""
+        return {_kind(name, one) for name, one in self.items() if one.remaining_ms(now) > 0}
+
     def of_kind(self, kind: str | None) -> list[Meter]:
         """Return the meters that count the permits of a kind of limit."""
-        return [
-            one
-            for name, one in self.items()
-            if kind in (None, RATES if isinstance(one, Bucket) else kind_of(name))
-        ]
+        return [one for name, one in self.items() if kind in (None, _kind(name, one))]
 
     def used_since(self, now: Moment, kind: str | None, start: int = 0) -> int:
         """Return the highest count among a kind's meters that began at or after a Unix time."""
         return max((one.used(now) for one in self.of_kind(kind) if one.since >= start), default=0)
+
+    def used_of_rates(self, now: Moment) -> Fraction:
+        """Return the highest count among the rates, including a permit that has partly accrued."""
+        buckets = (one for one in self.values() if isinstance(one, Bucket))
+        counts = (max(0, one.next - now.log * SCALE) * one.speed for one in buckets)
+        return max(counts, default=Fraction(0))
 
     def prune(self, now: Moment) -> int | None:
         """Forget the meters that are over. Return the time until the next one is, if any remain."""

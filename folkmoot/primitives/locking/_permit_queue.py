@@ -65,6 +65,13 @@ class PermitQueue:
             self._requests.pop(session, None)
             self.unconfirmed.pop(session, None)
 
+    def extend(self, other: PermitQueue) -> None:
+        """Append the waiters of another queue."""
+        for key, count in other._counts.items():
+            self.add(*key, count, other._arrivals.get(key, 0))
+        self.unconfirmed = other.unconfirmed | self.unconfirmed
+        self.promised_until = max(self.promised_until, other.promised_until)
+
     def snapshot(self) -> list[Any]:
         """Return fields to append to the limiter's snapshot.
 

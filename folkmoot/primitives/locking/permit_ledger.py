@@ -8,6 +8,7 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from fractions import Fraction
 from itertools import pairwise
 from typing import Any
 
@@ -68,6 +69,12 @@ def rate_setting(rate: int) -> dict[str, int]:
     return {"large_rate" if rate > COUNT_MAX else "rate": rate}
 
 
+def quota_name(config: Mapping[str, Any]) -> str:
+    """Return the name of a quota's meter, or "" for a rate."""
+    window_ms = config.get("window_ms")
+    return config.get("calendar") or (f"{window_ms} ms" if window_ms else "")
+
+
 class PermitLedger(ConfigurableMachine):
     """The base of `RateLimiterMachine`, with its state."""
 
@@ -83,6 +90,7 @@ class PermitLedger(ConfigurableMachine):
         """Exists from a change of rate until only one is in use, and all permits have accrued."""
         self._drafted: dict[str, dict[str, Any]] | None = None
         """In a copy made by `draft`, the limit of each kind that the transaction has used."""
+        self._is_draft_of_configured = False
         self._returned: dict[int, int] = {}
         """Refunded time ranges that cannot be reused yet, because later reservations follow them.
         Maps the end of each range to its start. Adjacent ranges are merged.
@@ -109,7 +117,7 @@ class PermitLedger(ConfigurableMachine):
         self._burst: int = settings["burst"] or self._rate
         self._window_ms: int = settings["window_ms"] or 0
         self._calendar: str = settings["calendar"] or ""
-        self._quota = self._calendar or (f"{self._window_ms} ms" if self._window_ms else "")
+        self._quota = quota_name(config)
         """The name of the quota's meter, or "" if the limiter is not a quota."""
 
     @property
@@ -165,7 +173,7 @@ class PermitLedger(ConfigurableMachine):
 
     @property
     def _is_full(self) -> bool:
-        return len(self._lanes) >= LANES_MAX or sum(map(len, self._queues)) >= QUEUED_MAX
+        return sum(map(len, self._queues)) >= QUEUED_MAX
 
     def _kind(self, context: Any) -> str | None:
         """Return the kind of the present limit (see `_meters.py`)."""
@@ -173,7 +181,7 @@ class PermitLedger(ConfigurableMachine):
         level = getattr(context, "folkmoot_level", KINDS_LEVEL)
         return kind_of(self._quota) if level >= KINDS_LEVEL else None
 
-    def _switch(self, context: Context, config: Mapping[str, Any]) -> None:
+    def _switch(self, context: QueryContext, config: Mapping[str, Any]) -> None:
         """Make another limit the present one. The present rate becomes a lane, or a meter."""
         now = moment_of(context)
         if self._queue:
@@ -190,8 +198,22 @@ class PermitLedger(ConfigurableMachine):
             self._next, self._queue = lane.bucket.next, lane.queue
         elif isinstance(former := self._meters.pop(self._rate_name, None), Bucket):
             self._next = former.next
-        elif used := min(self._meters.used_since(now, self._kind(context)), self._burst):
-            self._next = now.log * SCALE + self._accrual(used)
+        elif used := min(self._inherited(context), self._burst):
+            self._next = now.log * SCALE + used * self._per // self._rate
+
+    def _inherited(self, context: QueryContext) -> Fraction | int:
+        """Return the permits that a rate counts as used when it comes into use."""
+        if self._kind(context) is None:
+            return self._meters.used_since(moment_of(context), None)
+        # If this were rounded up, a rate that changes with every call might never accrue a permit.
+        return self._meters.used_of_rates(moment_of(context))
+
+    def _merge_lanes(self, context: Context) -> None:
+        """If there is one lane too many, join the two with the closest rates."""
+        if len(self._lanes) > LANES_MAX:
+            slower, faster = self._lanes.closest()
+            context.worked(self._lanes.move_waiters(faster, slower))
+            self._close_lanes(context)
 
     def _close_lanes(self, context: Context) -> None:
         """Turn each lane that has lost its last waiter into a meter."""
@@ -247,7 +269,8 @@ class PermitLedger(ConfigurableMachine):
 
     def _charge_ceiling(self, time_ms: int, count: int) -> None:
         if ceiling := self._ceiling:
-            ceiling.next = max(ceiling.next, time_ms * SCALE) + ceiling.accrual(count)
+            start = max(ceiling.next, time_ms * SCALE)
+            ceiling.next = min(start + ceiling.accrual(count), time_ms * SCALE + LONGEST)
 
     def _prune_meters(self, context: Context) -> None:
         """Forget the limits that are no longer in use, and fit the ceiling to the others."""
@@ -309,8 +332,8 @@ class PermitLedger(ConfigurableMachine):
 
     def _first_due_ms(self, rate: Rate, queue: PermitQueue) -> int:
         """Return when both its rate and the ceiling admit a queue's first waiter."""
-        count = _first_count(rate, queue)
-        return max(rate.due_ms(count), self._ceiling.due_ms(count) if self._ceiling else 0)
+        buckets = [rate, self._ceiling] if self._ceiling else [rate]
+        return max(one.due_ms(_first_count(one, queue)) for one in buckets)
 
     def _next_turn(self, now_ms: int) -> tuple[Rate, PermitQueue]:
         """Return the queue to serve next: that of the oldest waiter whom its own rate admits."""
@@ -366,7 +389,7 @@ class PermitLedger(ConfigurableMachine):
             start = max(self._next, (now - CATCH_UP_MS) * SCALE)
             self._next = min(start + accrual, now * SCALE + LONGEST)
             # `due_ms` is rounded up, which would lower a rate of several permits a millisecond.
-            self._charge_ceiling(max(due_ms - 1, now - CATCH_UP_MS), min(count, self._burst))
+            self._charge_ceiling(max(due_ms - 1, now - CATCH_UP_MS), count)
             self._charge_meters(context, count)
             grant = [request, wait_ms, self._next, accrual // SCALE, now, must_confirm]
             context.publish(session, GRANTED, grant, keep=True)
@@ -389,7 +412,7 @@ class PermitLedger(ConfigurableMachine):
 
 
 def _first_count(rate: Rate, queue: PermitQueue) -> int:
-    return min(queue.first()[2], rate.burst)  # the burst may have been lowered
+    return min(queue.first()[2], rate.burst)  # configure() or a merge can lower the burst
 
 
 def moment_of(context: Any) -> Moment:

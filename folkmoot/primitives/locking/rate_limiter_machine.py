@@ -26,7 +26,7 @@ ceiling (`_shared_rates.py`). Before, such waiters got reservations at once.
                folkmoot_enqueue(request, count, most_ms) -> [the result of enqueue, *status]
                folkmoot_refund(count, receipt)
                inherited: folkmoot_configure (`base/settings_machine.py`)
-    queries    describe(), and the inherited folkmoot_get_settings()
+    queries    describe(), folkmoot_describe(limit), and the inherited folkmoot_get_settings()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
                absent [request]     the waiter was dropped because its session seems dead
 
@@ -53,8 +53,11 @@ from folkmoot.primitives.base.settings_machine import Changes
 from folkmoot.primitives.locking._meters import (
     KINDS_LEVEL,
     LONGEST,
+    METERS_MAX,
+    RATES,
     SCALE,
     Window,
+    kind_of,
 )
 from folkmoot.primitives.locking._shared_rates import Ceiling
 from folkmoot.primitives.locking.permit_ledger import (
@@ -64,6 +67,7 @@ from folkmoot.primitives.locking.permit_ledger import (
     SETTINGS,
     PermitLedger,
     moment_of,
+    quota_name,
     rate_setting,
 )
 
@@ -168,6 +172,8 @@ class RateLimiterMachine(PermitLedger):
                     f"{limit}, so each would count twice: give each limit its own name"
                 )
         self.folkmoot_check(context, count, boundaries)
+        if count and self._quota and context.folkmoot_level >= KINDS_LEVEL:
+            self._check_room_for_quota(context)
         context.accept()
         receipt = 0
         if count and self._quota:
@@ -176,6 +182,13 @@ class RateLimiterMachine(PermitLedger):
             self.acquire(context, count, 0)
             receipt = self._next
         return receipt, *self._status(context, boundaries)
+
+    def _check_room_for_quota(self, context: Context) -> None:
+        if not self._meters.has_room_for_quota(moment_of(context), self._quota):
+            raise LimitExceeded(
+                f"this rate limiter already counts {METERS_MAX} quotas with other windows than "
+                f"{self._quota}: give this quota its own name"
+            )
 
     def folkmoot_check(self, context: QueryContext, count: int, boundaries: Sequence[int]) -> None:
         """Raise the error of `folkmoot_acquire`, if it would have one."""
@@ -268,6 +281,29 @@ class RateLimiterMachine(PermitLedger):
             }
         return {"available": self._status(context, ())[1]}
 
+    @query
+    def folkmoot_describe(
+        self,
+        context: QueryContext,
+        limit: Annotated[dict[str, int | str], signature.Count(len(SETTINGS))],
+    ) -> RateLimiterState:
+        """Like `describe`, under a caller's limit instead of the one that was used last."""
+        if self.folkmoot_is_configured or not limit or limit == self.folkmoot_config():
+            return self.describe(context)
+        try:
+            limit = RateLimiterMachine(limit).folkmoot_config()
+        except ConfigError as error:
+            raise BadCommand(f"{limit} is not a limit: check its names and ranges") from error
+        view = RateLimiterMachine(self.folkmoot_config())
+        view._next, view._queue = self._next, self._queue
+        view._meters.update(self._meters)
+        view._lanes.update(self._lanes)
+        view._switch(context, limit)
+        if self._ceiling:
+            view._ceiling = attrs.evolve(self._ceiling)
+            view._ceiling.fit(moment_of(context), [self._ceiling, view._present])
+        return view.describe(context)
+
     def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
         """Return the whole rate. A quota's window is always its caller's."""
         if self._quota:
@@ -282,6 +318,7 @@ class RateLimiterMachine(PermitLedger):
         """
         if config == self.folkmoot_config():
             return
+        self._check_configured_kind(context, config)
         if not self._quota:
             if context.folkmoot_level < KINDS_LEVEL:
                 self._serve(context, until=math.inf)
@@ -289,8 +326,31 @@ class RateLimiterMachine(PermitLedger):
             elif self._ceiling is None:
                 self._ceiling = Ceiling(self._rate, self._per, self._burst, self._next)
         self._switch(context, config)
+        self._merge_lanes(context)
         self._schedule(context)
         self._prune_meters(context)
+
+    def _check_configured_kind(self, context: Context, config: Mapping[str, Any]) -> None:
+        """Refuse a limit into which an operator's settings for another kind have been merged."""
+        is_configured = self.folkmoot_is_configured or self._is_draft_of_configured
+        kind = self._kind(context)
+        if is_configured and kind not in (None, kind_of(quota_name(config))):
+            raise BadCommand(
+                f"configure() has set this rate limiter to {self.folkmoot_config()}, so it cannot "
+                "count another kind of limit: give each limit its own name, or call "
+                "reset_settings()"
+            )
+
+    def _check_only_kind(self, context: Context) -> None:
+        """Refuse an operator's settings if they would also override another kind of limit."""
+        if (kind := self._kind(context)) is None:
+            return
+        kinds = self._meters.kinds(moment_of(context)) | ({RATES} if self._lanes else set())
+        if kinds - {kind}:
+            raise BadCommand(
+                "this rate limiter is in use with several kinds of limits, such as a rate and a "
+                "quota, and configure() would change them all: give each limit its own name"
+            )
 
     def folkmoot_impose(self, context: Context, config: Mapping[str, Any]) -> None:
         """Switch to an operator's limit."""
@@ -298,6 +358,7 @@ class RateLimiterMachine(PermitLedger):
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Change the rate. Permits that are used or reserved are replenished at the new rate."""
+        self._check_only_kind(context)
         is_large = changes.keys() == {"large_rate"} and context.folkmoot_level >= LARGE_QUOTA_LEVEL
         if self._quota and is_large:
             changes = {"rate": None, **changes}
@@ -355,6 +416,7 @@ class RateLimiterMachine(PermitLedger):
         """Copy the counts for a transaction's dry run, unless callers are waiting."""
         empty.folkmoot_load_config(self.folkmoot_config())
         empty._next, empty._drafted = self._next, {}
+        empty._is_draft_of_configured = self.folkmoot_is_configured
         empty._ceiling = self._ceiling and attrs.evolve(self._ceiling)
         empty._meters.update((name, attrs.evolve(one)) for name, one in self._meters.items())
         return not self.folkmoot_has_waiters and all(name in _DRAFTED for name, _ in commands)

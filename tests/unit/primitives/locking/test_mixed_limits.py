@@ -14,8 +14,9 @@ from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.primitives.locking import permit_ledger
+from folkmoot.primitives.locking._meters import METERS_MAX
 from folkmoot.primitives.locking._shared_rates import LANES_MAX
-from folkmoot.primitives.locking.permit_ledger import RateLimiterMachine
+from folkmoot.primitives.locking.rate_limiter_machine import RateLimiterMachine
 from folkmoot.testing import simulate
 from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
 from tests.support.sampling import scaled
@@ -179,6 +180,64 @@ async def test_more_rates_than_lanes_are_all_served(cluster):
     assert not await cluster.exists("r")
 
 
+@pytest.mark.parametrize(("last", "least"), [(20, 10), (0.5, 1)])
+async def test_a_rate_beyond_the_lanes_does_not_starve(cluster, last, least):
+    permits = []
+    async with anyio.create_task_group() as tasks:
+        for rate in range(1, LANES_MAX + 2):
+            tasks.start_soon(busy, cluster, {"rate": rate, "per": 10, "burst": 1}, permits, 70, 2)
+        await anyio.sleep(1)
+        before = len(permits)
+        await busy(cluster, {"rate": last, "per": 10, "burst": 1}, own := [], 65, 2)
+    assert len(own) >= least
+    assert excess(sorted(permits[before:] + own), max(last, LANES_MAX + 1) / 10, 1) <= 0.01
+
+
+@pytest.mark.usefixtures("_restored_often")
+@pytest.mark.parametrize("step", [-1, 1])
+async def test_callers_that_compute_their_rate_take_turns(cluster, step):
+    rates, permits, served = iter(range(10_000, 10_000 + 500 * step, step)), [], [0] * 24
+
+    async def call(number):
+        while True:
+            await cluster.rate_limiter("r", rate=next(rates), per=1000, burst=1).acquire()
+            permits.append((anyio.current_time(), 1))
+            served[number] += 1
+
+    with anyio.move_on_after(10):
+        async with anyio.create_task_group() as tasks:
+            for number in range(len(served)):
+                tasks.start_soon(call, number)
+    assert min(served) >= 3
+    assert len(permits) >= 95
+    assert excess(permits, 10.5, 1) <= 0.03
+
+
+async def test_a_computed_rate_accrues_between_refusals(cluster):
+    admitted = 0
+    for rate in range(10_000, 10_100):
+        with suppress(folkmoot.RateLimited):
+            await cluster.rate_limiter("r", rate=rate, per=1000, burst=1).acquire_nowait()
+            admitted += 1
+        await anyio.sleep(0.026)
+    assert 24 <= admitted <= 27
+
+
+async def test_large_requests_count_in_full_in_a_shared_lane(cluster):
+    permits = []
+
+    async def call(burst):
+        for _ in range(2):
+            await cluster.rate_limiter("r", rate=10, burst=burst).acquire(burst)
+            permits.append((anyio.current_time(), burst))
+
+    with anyio.fail_after(60):
+        async with anyio.create_task_group() as tasks:
+            for burst in range(1, 2 * LANES_MAX + 1):
+                tasks.start_soon(call, burst)
+    assert excess(permits, 10, 2 * LANES_MAX) <= 0.02
+
+
 async def test_configure_applies_to_the_waiters_of_every_rate(cluster):
     limiters = [cluster.rate_limiter("r", rate=rate, per=DAY, burst=1) for rate in (1, 2)]
     await limiters[0].acquire()
@@ -213,16 +272,69 @@ async def test_kinds_of_limits_count_apart(cluster, other, is_atomic):
         assert [one.remaining for one in allowances] == [left, left]
 
 
-async def test_configuring_a_quota_keeps_the_waiters_of_a_rate(cluster):
-    rate, quota = cluster.rate_limiter("r", rate=1), cluster.rate_limiter("r", rate=5, window="day")
-    await rate.acquire()
-    with anyio.fail_after(5):
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(rate.acquire)
-            await anyio.sleep(0.2)
-            await quota.acquire()
-            await quota.configure(rate=9)
-    assert (await quota.allowance()).remaining == 8
+RATE, QUOTA = {"rate": 1000, "per": DAY}, {"rate": 10, "window": "month"}
+DAILY = {"rate": 3, "window": "day"}
+
+
+@pytest.mark.parametrize(("own", "other"), [(RATE, QUOTA), (QUOTA, RATE), (DAILY, QUOTA)])
+@pytest.mark.parametrize("used", [[1], [0, 1], [1, 0]])
+async def test_configure_is_refused_beside_another_kind(cluster, own, other, used):
+    limiters = [cluster.rate_limiter("r", **limit) for limit in (own, other)]
+    for number in used:
+        await limiters[number].acquire()
+    with pytest.raises(folkmoot.BadCommand, match="give each limit its own name"):
+        await limiters[0].configure(rate=5)
+    assert [(await one.allowance()).limit for one in limiters] == [own["rate"], other["rate"]]
+
+
+@pytest.mark.parametrize(("own", "other"), [(RATE, QUOTA), (QUOTA, RATE)])
+async def test_a_configured_limit_never_replaces_another_kind(cluster, own, other):
+    configured, late = (cluster.rate_limiter("r", **limit) for limit in (own, other))
+    await configured.configure(rate=5)
+
+    async def take_both():
+        async with cluster.transaction() as t:
+            t.do(configured.acquire_nowait)
+            t.do(late.acquire_nowait)
+
+    for call in late.acquire, take_both:
+        with pytest.raises(folkmoot.BadCommand, match="reset_settings"):
+            await call()
+    assert (await configured.allowance()).remaining == 5
+    await late.reset_settings()
+    assert (await late.acquire()).limit == other["rate"]
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "sequential"])
+async def test_describe_answers_for_its_own_limit(cluster, consistency):
+    limits = RATE, QUOTA, {"rate": 2000, "per": DAY}, {"rate": 7, "window": 1e9}
+    limiters = [cluster.rate_limiter("r", **limit) for limit in limits]
+    for number in 0, 1, 1, 0, 1:
+        await limiters[number].acquire()
+    found = [(await one.describe(consistency=consistency))["available"] for one in limiters]
+    assert found == [998, 7, 1998, 7]
+
+
+async def test_a_further_window_is_refused_and_no_count_is_lost(cluster):
+    *quotas, further = (
+        cluster.rate_limiter("r", rate=2, window=window)
+        for window in [100, *range(10**9 - METERS_MAX, 10**9)]
+    )
+    await anyio.sleep((await quotas[0].allowance()).reset_after)
+    for quota in quotas:
+        await quota.acquire()
+
+    async def take_both():
+        async with cluster.transaction() as t:
+            t.do(quotas[1].acquire_nowait)
+            t.do(further.acquire_nowait)
+
+    for call in further.acquire, take_both:
+        with pytest.raises(folkmoot.LimitExceeded, match="give this quota its own name"):
+            await call()
+    assert [(await quota.acquire()).remaining for quota in quotas] == [0] * METERS_MAX
+    await anyio.sleep(100)
+    assert (await further.acquire()).remaining == 1
 
 
 async def test_many_rates_do_not_reset_a_quota(cluster):
