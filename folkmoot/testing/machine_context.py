@@ -22,7 +22,7 @@ _READ_ONLY = IN_QUERY | {
 }
 _IN_TRIAL = _READ_ONLY | {
     *("version", "worked"),
-    *("folkmoot_provisional"),
+    "folkmoot_provisional",
 }
 """The context members that a command can use in a transaction's dry run, before `accept()`."""
 
