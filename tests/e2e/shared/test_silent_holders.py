@@ -56,8 +56,8 @@ def test_check_and_doctor_report_a_silent_holder(shared, held):
     [advice] = [one["advice"] for one in json.loads(findings) if held in one["text"]]
     assert f"Kill process {holder.pid}," in advice
     assert 'session_lifetime="heartbeat"' in advice
-    assert ("ttl=" in advice) == all(one not in held for one in ("election", "cursor", "map"))
-    assert ("Deleting a key ends its computation" in advice) == ("map" in held)
+    assert ("ttl=" in advice) == all(one not in held for one in ("election", "cursor", " map "))
+    assert ("Deleting a key ends its computation" in advice) == (" map " in held)
 
 
 def test_a_silent_party_of_a_double_barrier_is_reported(shared):

@@ -75,7 +75,8 @@ def test_a_false_miss_is_found_only_without_the_lasting_record(monkeypatch):
     steps = ("run", 3), ("idle", 9), ("fail_over", 0)
     assert not events_through(*steps).failed
     monkeypatch.setattr(apscheduler._Runs, "_may_stay_due", lambda *_: False)
-    assert "a false miss" in events_through(*steps).failed
+    # The previous release keeps that record, so the comparison with it finds the miss first.
+    assert "a new miss" in events_through(*steps).failed
 
 
 @pytest.mark.parametrize("grace_s", [600, None])

@@ -20,7 +20,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         ("release", [number]),
-        ("release" if number % 4 else "folkmoot_abandon", [number]),
+        ("release" if number % 2 else "folkmoot_abandon", [number]),
         ("break_lock", random.choice([[], [number]])),
         ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,

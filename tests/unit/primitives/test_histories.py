@@ -44,7 +44,7 @@ def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operati
 
     def operations(random: Random, number: int) -> list[Operation]:
         found = TABLES[machine.type_name].operations(random, number)
-        known: list[Any] = [None, "", True, False, -1, 0, 1, 3, number]
+        known: list[Any] = [None, "", True, False, -1, 0, 1, 3, number, {}]
         known += [arg for _, args in found for arg in args]
         known.append([one for one in known if type(one) is str][-2:])
         for name, query in machine.queries.items():

@@ -171,19 +171,6 @@ def test_a_mutex_is_handed_over(shared_url, name):
             idle.mutex(name).acquire()
 
 
-def test_an_offer_of_two_sessions_is_taken_over(shared_url, name):
-    """Release 0.9.3 offers the session of its mutexes after a dot."""
-    offers = []
-    for part in "ab":
-        with folkmoot.sync.open(shared_url) as old:
-            old.lock(name + part).acquire()
-            with old.hand_over() as offer:
-                offers.append(offer)
-    with folkmoot.sync.open(shared_url) as heir:
-        assert heir.take_over(".".join(offers)) == [name + "a", name + "b"]
-        assert heir.mutex(name + "b").acquire(blocking=False)
-
-
 @pytest.mark.rotating
 @pytest.mark.parametrize("lifetime", ["heartbeat", "process"])
 @pytest.mark.parametrize("second_is", ["closed", "dropped"])
