@@ -173,7 +173,7 @@ class Scenario:
                 self.journal.note("test limit")
             case "calls a timeout":
                 self.journal.note("test timeout")
-            case "restart its process":
+            case "kill that process":
                 self.world.kill()
             case "Kill process":
                 self.world.kill()

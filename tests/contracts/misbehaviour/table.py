@@ -156,7 +156,7 @@ RULES = [
     ({"kind": "schedule cursor double_barrier", "fault": "hangs"}, _blocked_until(_END)),
     (
         {"kind": "schedule cursor double_barrier", "fault": "hangs", "runtime": "threads cli"},
-        _blocked_until("restart its process"),
+        _blocked_until("kill that process"),
     ),
     ({"kind": "election semaphore lock", "fault": "hangs"}, _blocked_until("folkmoot unlock NAME")),
     ({"form": "campaign.on_lost", "fault": "hangs"}, {"report": "has not returned"}),
