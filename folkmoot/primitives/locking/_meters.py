@@ -10,12 +10,14 @@ one kind, which is given as None.
 
 from __future__ import annotations
 
-from fractions import Fraction
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from folkmoot.core import lazy_attrs
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 SCALE = 1000
 """Microseconds per millisecond. Counting in microseconds allows rates above 1,000 per second."""
@@ -53,6 +55,8 @@ class Rate:
     @property
     def speed(self) -> Fraction:
         """The permits that accrue in a microsecond."""
+        from fractions import Fraction  # would slow down the start of every client
+
         return Fraction(self.rate, self.per)
 
     def used(self, now: Moment) -> int:
@@ -167,11 +171,11 @@ class Meters(dict[str, Meter]):
         """Return the highest count among a kind's meters that began at or after a Unix time."""
         return max((one.used(now) for one in self.of_kind(kind) if one.since >= start), default=0)
 
-    def used_of_rates(self, now: Moment) -> Fraction:
+    def used_of_rates(self, now: Moment) -> Fraction | int:
         """Return the highest count among the rates, including a permit that has partly accrued."""
         buckets = (one for one in self.values() if isinstance(one, Bucket))
         counts = (max(0, one.next - now.log * SCALE) * one.speed for one in buckets)
-        return max(counts, default=Fraction(0))
+        return max(counts, default=0)
 
     def prune(self, now: Moment) -> int | None:
         """Forget the meters that are over. Return the time until the next one is, if any remain."""

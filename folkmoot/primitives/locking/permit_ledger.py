@@ -8,9 +8,8 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from fractions import Fraction
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -33,6 +32,9 @@ from folkmoot.primitives.locking._meters import (
 )
 from folkmoot.primitives.locking._permit_queue import PermitQueue
 from folkmoot.primitives.locking._shared_rates import LANES_MAX, Ceiling, Lane, Lanes
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 COUNT_MAX = 1 << 30
 QUOTA_MAX = 1 << 53
