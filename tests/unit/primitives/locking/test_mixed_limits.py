@@ -1,6 +1,7 @@
 """Callers of one rate limiter whose limits differ."""
 
 from bisect import bisect_right
+from collections import defaultdict
 from contextlib import suppress
 from itertools import pairwise
 from random import Random
@@ -70,16 +71,33 @@ def _restored_often(monkeypatch):
     monkeypatch.setattr(RateLimiterMachine, "folkmoot_bind", restore_and_bind)
 
 
+@pytest.fixture
+def issuers(monkeypatch):
+    """Return the machines that have issued each (receipt, count) of a rate, oldest first.
+
+    The clock cannot tell, because a limiter can issue permits in the batch that deletes it.
+    """
+    found, charge = defaultdict(list), RateLimiterMachine._charge_meters
+
+    def note_and_charge(self, context, count):
+        if not self._quota:
+            found[self._next, count].append(self)
+        charge(self, context, count)
+
+    monkeypatch.setattr(RateLimiterMachine, "_charge_meters", note_and_charge)
+    return found
+
+
 @pytest.mark.usefixtures("_restored_often")
 @pytest.mark.parametrize("seed", range(scaled(6, 120)))
 @pytest.mark.heavy
-async def test_random_callers_stay_within_the_highest_rate(cluster, seed):
+async def test_random_callers_stay_within_the_highest_rate(cluster, issuers, seed):
     random = Random(seed)
     limits = [
         {"rate": random.choice([1, 2, 5, 10]), "burst": random.choice([1, 3, 10, 25])}
         for _ in range(random.choice([2, 2, 3, 12]))
     ]
-    permits, deletions, taken = [], [], []
+    permits, deletions, taken = defaultdict(list), [], []
 
     async def call(limit):
         limiter = cluster.rate_limiter("r", **limit)
@@ -87,17 +105,17 @@ async def test_random_callers_stay_within_the_highest_rate(cluster, seed):
         with suppress(folkmoot.WouldBlock, folkmoot.OperationTimeout, folkmoot.ResourceDeleted):
             match random.randrange(5):
                 case 0:
-                    await limiter.acquire_nowait(count)
+                    got = await limiter.acquire_nowait(count)
                 case 1:
-                    await limiter.acquire(count, timeout=random.random() * 2)
+                    got = await limiter.acquire(count, timeout=random.random() * 2)
                 case 2:
                     with anyio.move_on_after(random.random()) as scope:
-                        await limiter.acquire(count)
+                        got = await limiter.acquire(count)
                     if scope.cancelled_caught:
                         return
                 case _:
-                    await limiter.acquire(count)
-            permits.append((anyio.current_time(), count))
+                    got = await limiter.acquire(count)
+            permits[issuers[got.receipt, count][-1]].append((anyio.current_time(), count))
 
     async def caller(limit):
         for _ in range(12):
@@ -129,9 +147,12 @@ async def test_random_callers_stay_within_the_highest_rate(cluster, seed):
         ]
 
     rate, burst = (max(limit[name] for limit in limits) for name in ("rate", "burst"))
-    assert len(permits) > 20
+    assert sum(map(len, permits.values())) > 20
     # Log time counts whole milliseconds, which can shorten a period at each of its ends.
-    assert max(excess(life, rate, burst) for life in lives(permits)) <= rate * 0.002
+    by_life = defaultdict(list)
+    for own in permits.values():  # an idle limiter is also replaced, but must keep the bound
+        by_life[bisect_right(deletions, own[0][0])] += own
+    assert max(excess(life, rate, burst) for life in by_life.values()) <= rate * 0.002
     assert max(map(len, lives(taken))) <= 7
     assert len(taken) >= 7 * (seed % 2)
 
