@@ -312,17 +312,13 @@ class QueueJobs(ConfigurableMachine):
 
     def _end_expiry(self, context: Context, item: Item) -> None:
         if item.expires_at:
-            item.expires_at = 0
             context.clear_deadline(f"{EXPIRY}{item.id}")
-            context.supersede(item.entry, 2)
-        if item.extended:
-            context.supersede(item.extended)
-            item.extended = 0
+            _supersede_expiry(context, item)
+            item.expires_at = item.extended = 0
 
     def _extend_expiry(self, context: Context, item: Item, expires_ms: int) -> None:
         """Postpone a waiting job's expiry, and record that in the current log entry."""
-        if item.extended:
-            context.supersede(item.extended)
+        _supersede_expiry(context, item)
         item.extended, item.expires_at = context.index, context.time + expires_ms
         context.set_deadline(f"{EXPIRY}{item.id}", item.expires_at)
         context.retain()
@@ -441,3 +437,11 @@ class QueueJobs(ConfigurableMachine):
 def _note_failure(context: Context, what: str, worker: int, item: Item, reason: str) -> None:
     why = f"item {item.id} after attempt {item.tries}"
     context.note(what, worker, why=f"{why}: {reason:.256}" if reason else why)
+
+
+def _supersede_expiry(context: Context, item: Item) -> None:
+    """Supersede the one log item that holds a job's expiry."""
+    if item.extended:
+        context.supersede(item.extended)
+    else:
+        context.supersede(item.entry, 2)
