@@ -533,7 +533,8 @@ def program(rival: Rival, seed: int, plan: Plan) -> Iterator[Program]:
         sys.unraisablehook = note
         try:
             yield found
-            gc.collect(1)
+            # An old coroutine that an interrupt has stranded must not warn in a later test.
+            gc.collect(2 if any(found.counts[one] for one in INTERRUPTS) else 1)
         finally:
             sys.unraisablehook = hook
     for error in found.dropped:
