@@ -533,7 +533,7 @@ def program(rival: Rival, seed: int, plan: Plan) -> Iterator[Program]:
         sys.unraisablehook = note
         try:
             yield found
-            # An old coroutine that an interrupt has stranded must not warn in a later test.
+            # An interrupt can leave a coroutine unawaited. Collect it while its warning is ignored.
             gc.collect(2 if any(found.counts[one] for one in INTERRUPTS) else 1)
         finally:
             sys.unraisablehook = hook

@@ -73,9 +73,9 @@ def _restored_often(monkeypatch):
 
 @pytest.fixture
 def issuers(monkeypatch):
-    """Return the machines that have issued each (receipt, count) of a rate, oldest first.
+    """Map each (receipt, count) of a rate to the machines that have issued it, oldest first.
 
-    The clock cannot tell, because a limiter can issue permits in the batch that deletes it.
+    A permit's time does not identify its machine, which can issue it in the batch that deletes it.
     """
     found, charge = defaultdict(list), RateLimiterMachine._charge_meters
 
@@ -148,10 +148,10 @@ async def test_random_callers_stay_within_the_highest_rate(cluster, issuers, see
 
     rate, burst = (max(limit[name] for limit in limits) for name in ("rate", "burst"))
     assert sum(map(len, permits.values())) > 20
-    # Log time counts whole milliseconds, which can shorten a period at each of its ends.
     by_life = defaultdict(list)
     for own in permits.values():  # an idle limiter is also replaced, but must keep the bound
         by_life[bisect_right(deletions, own[0][0])] += own
+    # Log time counts whole milliseconds, which can shorten a period at each of its ends.
     assert max(excess(life, rate, burst) for life in by_life.values()) <= rate * 0.002
     assert max(map(len, lives(taken))) <= 7
     assert len(taken) >= 7 * (seed % 2)

@@ -161,6 +161,17 @@ async def test_a_duplicate_keeps_the_later_expiry(cluster):
     assert (await queue.status()).expired == 1
 
 
+def test_a_postponed_expiry_survives_a_restart():
+    harness = MachineHarness(QueueMachine)
+    for expires_ms in 5, 10, 20:
+        harness.command(1, "folkmoot_put", b"a", 0, 0, "", "u", expires_ms)
+        harness.restart()
+    harness.advance(19)
+    assert harness.machine.stored_bytes
+    harness.advance(1)
+    assert not harness.machine.stored_bytes
+
+
 def test_a_job_whose_deadline_fires_late_is_neither_run_nor_a_duplicate():
     harness = MachineHarness(QueueMachine, thorough=False)
     first = harness.command(1, "folkmoot_put", b"a", 0, 0, "", "u", 5)
