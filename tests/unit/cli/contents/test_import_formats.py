@@ -174,6 +174,13 @@ def test_refusals(load, application, name, text, options, message):
     assert application.resources() == []
 
 
+def test_large_yaml_needs_no_libyaml(monkeypatch):
+    monkeypatch.setattr(import_yaml.yaml, "__with_libyaml__", False)
+    monkeypatch.delattr(import_yaml.yaml, "CBaseLoader", raising=False)
+    monkeypatch.setattr(import_yaml, "SMALL_BYTES", 1)
+    assert len(list(import_yaml.yaml_members("a: 1\nb: 2\n", ValueLimit()))) == 2
+
+
 def test_yaml_that_depends_on_the_version_is_refused():
     for text in (
         "no",

@@ -85,6 +85,7 @@ def _check_sizes(text: str, limit: ValueLimit) -> None:
     """Raise LineError for a value that is far too large.
 
     This uses libyaml, which is 20 times as fast as `_Loader`, but explains errors less well.
+    Without libyaml, such a value is refused only after it has been parsed.
     """
     depth, value_depth, size_bytes, first = 0, 1, 0, None
     with suppress(yaml.YAMLError):
@@ -116,7 +117,7 @@ def yaml_members(
     text: str, limit: ValueLimit, on_line: Callable[[int], None] = lambda _: None
 ) -> Iterator[Member]:
     """Yield the top-level keys of one YAML document. Keys and dates stay as they are written."""
-    if len(text) > SMALL_BYTES:
+    if len(text) > SMALL_BYTES and yaml.__with_libyaml__:
         _check_sizes(text, limit)
     try:
         yield from _Converter().members(_top_level_pairs(_Loader(text, on_line)))
