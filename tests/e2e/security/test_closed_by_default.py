@@ -141,7 +141,7 @@ async def test_a_server_tells_another_user_why_it_is_refused(stranger, caplog):
 
 @on_linux
 @pytest.mark.parametrize("how", ["name", "id", "insecure", "silent kernel"])
-async def test_a_server_admits_another_user(stranger, how, monkeypatch):
+async def test_a_server_admits_another_user(stranger, how, monkeypatch, tmp_path):
     import pwd
 
     settings = {
@@ -151,6 +151,8 @@ async def test_a_server_admits_another_user(stranger, how, monkeypatch):
     }
     if how == "silent kernel":
         monkeypatch.setattr(local_users, "_NETLINK_SOCK_DIAG", 32)  # beyond the last protocol
+        monkeypatch.setattr(local_users, "_TABLES", tmp_path, raising=False)
+        (tmp_path / "tcp").touch()
     config = sole(admin=AdminConfig(listen="127.0.0.1:0"), **settings.get(how, {}))
     async with Node(config) as node, folkmoot.open(f"folkmoot://{node.client_address}") as cluster:
         assert await cluster.counter("visits").add(timeout=30) == 1
@@ -203,7 +205,30 @@ def connected(host, target):
         yield client, accepted
 
 
+@pytest.fixture
+def _no_netlink(monkeypatch):
+    """Refuse netlink sockets, as systemd's `RestrictAddressFamilies=` does."""
+    monkeypatch.setattr(socket, "AF_NETLINK", 99)
+
+
+@pytest.fixture(params=["netlink", "no netlink"])
+def _each_host(request):
+    if request.param == "no netlink":
+        request.getfixturevalue("_no_netlink")
+
+
 @on_linux
+@pytest.mark.usefixtures("_no_netlink")
+async def test_a_server_that_can_identify_no_user_does_not_start(monkeypatch, tmp_path):
+    monkeypatch.setattr(local_users, "_TABLES", tmp_path / "hidden", raising=False)
+    with pytest.raises(folkmoot.ConfigError, match="add AF_NETLINK"):
+        await Node(sole()).__aenter__()
+    async with Node(sole(tls=TlsConfig(insecure=True))):
+        pass
+
+
+@on_linux
+@pytest.mark.usefixtures("_each_host")
 @pytest.mark.parametrize(
     "hosts", [("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")]
 )
@@ -217,6 +242,7 @@ def test_a_client_is_admitted_until_it_closes_its_socket(hosts):
 
 
 @on_linux
+@pytest.mark.usefixtures("_each_host")
 def test_the_kernel_names_the_user_of_the_other_end():
     if os.geteuid():
         pytest.skip("only root can give a socket to another user")
