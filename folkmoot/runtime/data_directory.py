@@ -41,10 +41,10 @@ def require_working_locks(root: str | os.PathLike[str], *, is_exclusive: bool) -
 
     `root` need not exist. `is_exclusive` is the setting `storage.exclusive_volume`.
     """
-    if not is_exclusive and (kind := volumes.file_system(root)) in volumes.DOUBTFUL:
+    if not is_exclusive and volumes.is_doubtful(kind := volumes.file_system(root)):
         raise StorageError(
-            f"{root} is on a network file system or a folder shared with a virtual machine "
-            f"({kind}), whose locks cannot keep two servers from overwriting each other's data. "
+            f"{root} is on a network or FUSE file system or a folder shared with a virtual machine "
+            f"({kind}), whose locks may not keep two servers from overwriting each other's data. "
             "Move it to a local disk or, in Docker, to a named volume, for every process that "
             "uses it. Several hosts need `folkmoot server` and folkmoot://HOST. If only this "
             f"machine uses the volume, as under Kata Containers, set {EXCLUSIVE_VARIABLE}=true"

@@ -162,7 +162,7 @@ class Host:
         layout, server = self._layout, self._node.server
         try:
             kind = volumes.file_system(layout.root)
-            if kind in volumes.DOUBTFUL or kind.startswith("fuse"):
+            if volumes.is_doubtful(kind) or kind.startswith("fuse"):
                 raise OSError(f"file locks on {kind} are not reliable")
             issuer = stack.enter_context(closing(ReceiptIssuer(f"{layout.root}/{HARD_STATE}")))
             listener = stack.enter_context(endpoint.listening(layout.receipts))

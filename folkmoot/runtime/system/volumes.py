@@ -11,17 +11,34 @@ from pathlib import Path
 MOUNTS = Path("/proc/mounts")
 
 _NETWORK = frozenset(
-    {"nfs", "nfs4", "cifs", "smb3", "9p", "afs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2"}
-    | {"fuse.sshfs", "fuse.glusterfs", "fuse.s3fs", "fuse.gcsfuse", "fuse.rclone"}
-    | {"beegfs", "fuse.ceph-fuse", "fuse.juicefs"}
+    {
+        "nfs",
+        "nfs4",
+        "cifs",
+        "smb3",
+        "9p",
+        "afs",
+        "ceph",
+        "lustre",
+        "gpfs",
+        "gfs2",
+        "ocfs2",
+        "beegfs",
+    }
 )
 _MACOS_REMOTE = frozenset({"smbfs", "afpfs", "webdav", "macfuse", "osxfuse"})
-_HOST_FOLDERS = frozenset(
-    {"virtiofs", "fakeowner", "fuse.grpcfuse", "fuse.osxfs", "vboxsf", "prl_fs", "fuse.vmhgfs-fuse"}
-)
+_HOST_FOLDERS = frozenset({"virtiofs", "fakeowner", "vboxsf", "prl_fs"})
 """Folders that a virtual machine, such as Docker Desktop's, shares with its host."""
-DOUBTFUL = _NETWORK | _MACOS_REMOTE | _HOST_FOLDERS
-"""File systems whose locks may not exclude other processes, or whose syncs may not be durable."""
+_LOCAL_FUSE = frozenset({"fuse-overlayfs", "mergerfs", "shfs"})
+"""The FUSE file systems that are known to be local. Any other one may be a remote store."""
+
+
+def is_doubtful(kind: str) -> bool:
+    """Return whether a file system's locks may miss some processes, or its syncs be lost."""
+    family, _, subtype = kind.partition(".")
+    if family == "fuse":
+        return subtype not in _LOCAL_FUSE
+    return kind in _NETWORK | _MACOS_REMOTE | _HOST_FOLDERS
 
 
 def file_system(path: str | os.PathLike[str]) -> str:

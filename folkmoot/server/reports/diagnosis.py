@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.core.config import ClientConfig, RaftConfig
 from folkmoot.core.diagnostics.limits import remedy_for
-from folkmoot.runtime.system.volumes import DOUBTFUL
+from folkmoot.runtime.system.volumes import is_doubtful
 from folkmoot.server.reports.limits import advance_warnings
 from folkmoot.server.reports.members import ClusterView
 from folkmoot.server.reports.problems import (
@@ -212,7 +212,7 @@ def of_file_system(kind: str) -> Finding:
         else "It may lose locks"
     )
     advice = f"{why}: put data_dir on a local disk or a block volume."
-    return judged("file system", kind, advice, warns=kind in _EPHEMERAL | DOUBTFUL)
+    return judged("file system", kind, advice, warns=kind in _EPHEMERAL or is_doubtful(kind))
 
 
 def of_certificate(left_s: float) -> Finding:

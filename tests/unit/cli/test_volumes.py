@@ -26,7 +26,9 @@ def mount(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("url", ["./volume", "./volume/new", "shared://./volume/new"])
-@pytest.mark.parametrize("kind", ["fakeowner", "virtiofs", "nfs4", "smbfs", "fuse.juicefs"])
+@pytest.mark.parametrize(
+    "kind", ["fakeowner", "virtiofs", "nfs4", "smbfs", "fuse.juicefs", "fuse", "fuse.prl_fsd"]
+)
 def test_opening_is_refused_before_anything_is_written(mount, url, kind):
     mount(kind)
     with pytest.raises(folkmoot.StorageError, match=f"{kind}.*named volume.*{VARIABLE}=true"):
