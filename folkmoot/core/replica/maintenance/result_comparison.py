@@ -39,8 +39,12 @@ One is too few, because a round can end just after the previous one did.
 """
 SPANS_KEPT = 8
 """For how many ranges of entries the members' checksums are kept."""
-BROKEN = 0
-"""Sent as the checksum of a broken resource. Faults are compared through the log instead."""
+EXEMPT = 0
+"""Sent instead of a checksum, so that no member compares the resource in this round.
+
+A broken resource is exempt, because faults are compared through the log. So is one whose checksum
+would differ from that of 0.10.0.
+"""
 
 
 @lazy_attrs.define
@@ -73,7 +77,8 @@ class ResultComparison:
         is_understood = level_of(state.levels, PROGRAM) >= DIVERGED_LEVEL
         if checksums.since is not None and is_understood and not (is_replayed or is_behind):
             span = checksums.since, state.index
-            own = checksums.sums | dict.fromkeys(state.directory.broken, BROKEN)
+            exempt = [*state.directory.broken, *sorted(checksums.incomparable)]
+            own = checksums.sums | dict.fromkeys(exempt, EXEMPT)
             frame = encode_checksums(span, own)
             for node_id in sorted(self._member.raft.configuration.members.keys() - {own_id}):
                 self._post(node_id, frame)
@@ -129,7 +134,7 @@ class ResultComparison:
         first, *others = votes.values()
         suspects = {i for other in others for i, _ in first.items() ^ other.items()}
         for checksums in votes.values():
-            suspects = {i for i in suspects if checksums.get(i) != BROKEN}
+            suspects = {i for i in suspects if checksums.get(i) != EXEMPT}
             if len(checksums) >= RESOURCES_MAX:
                 suspects &= checksums.keys()
         resources = self._member.multiplexer.directory.resources

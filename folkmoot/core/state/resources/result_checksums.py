@@ -10,12 +10,14 @@ A difference stops a server, so a checksum ignores whatever may differ between c
 - Order, of the items of a list or dict, of events within an entry, and of the bytes of a string.
   A set iterates differently in each process, and so may a dict that was restored from a snapshot.
   A machine may also encode such a collection itself.
-- The last digits of a float, which depend on the platform and on the order of a sum.
+- The value of a float, also one that is printed in a string. Its last bits depend on the platform
+  and on the order of a sum, and any rounding has boundaries at which they would show.
 - The class, message and data of a rejection, which may contain the address of an object.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from functools import wraps
 from hashlib import blake2b, shake_128
@@ -28,6 +30,10 @@ from folkmoot.core.state.resources.resource import Resource
 
 RESOURCES_MAX = 16_384
 """The most resources that get a checksum in one round. Those that are used first get one."""
+FLOATS_LEVEL = 10
+"""Below this level, a member may run 0.10.0, whose checksums include rounded floats."""
+_FLOAT = b"~"
+_PRINTED_FLOAT = re.compile(rb"-?(?<!\d)\d++(?:\.\d++|(?=e[-+]\d))(?:e[-+]\d++)?")
 _WEIGHTS = shake_128(b"first").digest(256), shake_128(b"second").digest(256)
 """Two arbitrary weights for each byte value. Their sums over a string ignore its order."""
 
@@ -38,6 +44,9 @@ class _Entry(Protocol):
     index: int
     resource: Resource
     machine_context: Any
+
+    @property
+    def folkmoot_level(self) -> int: ...
 
 
 class ResultChecksums:
@@ -52,12 +61,15 @@ class ResultChecksums:
         """The log index after which the sums begin, or None while nothing is recorded."""
         self.sums: dict[int, int] = {}
         """The checksums, by resource ID."""
+        self.incomparable: set[int] = set()
+        """The resources in `sums` that had a float below `FLOATS_LEVEL`."""
         self.first_index: int | None = None
         """The index of the first entry that contributed to `sums`."""
 
     def begin(self, since: int | None) -> None:
         """Start new sums after the log index `since`, or stop recording if that is None."""
         self.since, self.sums, self.first_index = since, {}, None
+        self.incomparable = set()
 
     def recording(self, command: Callable[..., object]) -> Callable[..., object]:
         """Wrap a custom machine's command, so that built-in machines pay nothing for checksums."""
@@ -71,9 +83,10 @@ class ResultChecksums:
             try:
                 result = command(machine, context, *args)
             except CommandError:
-                self._add(entry, [b"rejected"])
+                self._add(entry, [b"rejected"], has_float=False)
                 raise
-            self._add(entry, [_canonical(carry(result)[0])])
+            content = _canonical(carry(result)[0])
+            self._add(entry, [content], has_float=_FLOAT in content)
             return result
 
         return recorded
@@ -81,15 +94,19 @@ class ResultChecksums:
     def add_event(self, event: bytes, sessions: Iterable[int]) -> None:
         """Add an encoded event that the current resource has published to `sessions`."""
         if self.since is not None and self.entry is not None:
-            content = _hash(_canonical(unpack(event)))
-            self._add(self.entry, [b"%d to %d" % (content, session) for session in sessions])
+            content = _canonical(unpack(event))
+            digest = _hash(content)
+            outputs = [b"%d to %d" % (digest, session) for session in sessions]
+            self._add(self.entry, outputs, has_float=_FLOAT in content)
 
-    def _add(self, entry: _Entry, outputs: Iterable[bytes]) -> None:
+    def _add(self, entry: _Entry, outputs: Iterable[bytes], *, has_float: bool) -> None:
         resource_id = entry.resource.id
         if resource_id in self.sums or len(self.sums) < RESOURCES_MAX:
             added = sum(_hash(b"%d %b" % (entry.index, output)) for output in outputs)
             self.sums[resource_id] = (self.sums.get(resource_id, 0) + added) % 2**64
             self.first_index = self.first_index or entry.index
+            if has_float and entry.folkmoot_level < FLOATS_LEVEL:
+                self.incomparable.add(resource_id)
 
 
 def _canonical(value: Any) -> bytes:
@@ -101,10 +118,11 @@ def _canonical(value: Any) -> bytes:
         items = (b"%b:%b" % (_canonical(key), _canonical(one)) for key, one in value.items())
         return b"{%b}" % b",".join(sorted(items))
     if kind is str or kind is bytes:
-        data = value.encode() if kind is str else value
-        return b"'%d %d'" % (sum(data.translate(_WEIGHTS[0])), sum(data.translate(_WEIGHTS[1])))
+        data, floats = _PRINTED_FLOAT.subn(b"", value.encode() if kind is str else value)
+        sums = sum(data.translate(_WEIGHTS[0])), sum(data.translate(_WEIGHTS[1]))
+        return b"'%d %d'" % sums + _FLOAT * floats
     if kind is float:
-        return b"%.6g" % (value + 0.0)  # the sum turns -0.0 into 0.0
+        return _FLOAT
     return b"%a" % (value,)
 
 

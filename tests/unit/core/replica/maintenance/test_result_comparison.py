@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from typing import Any
 
 import pytest
@@ -193,6 +194,50 @@ def test_order_rounding_and_the_text_of_a_rejection_are_no_difference() -> None:
     rounds(world, PATIENCE + 1)
     assert {sender for sender, _, checksums in sent if checksums} == {1, 2, 3}
     assert broken(world) == [[]] * 3
+
+
+TOTALS = 20123.45, math.nextafter(20123.45, 0), 20123.45  # they differ if rounded to six digits
+
+
+@pytest.mark.parametrize("totals", [TOTALS, (0.0, 5.5e-17, -1e-17)])
+def test_the_last_bits_of_a_float_are_no_difference(totals: Any) -> None:
+    world = cluster()
+    sent = spy(world)
+    texts = [json.dumps({"total": total}) for total in totals]
+    world.do(answer(*totals), answer(*texts), tell(*[[total] for total in totals]))
+    rounds(world, PATIENCE + 1)
+    assert {sender for sender, _, checksums in sent if any(checksums.values())} == {1, 2, 3}
+    world.do(answer(*[[total, seat] for seat, total in enumerate(totals)]))
+    rounds(world)
+    assert broken(world) == [["a"]] * 3
+
+
+def test_floats_are_compared_only_in_rounds_that_lie_wholly_at_level_10() -> None:
+    class Older(Members):
+        @property
+        def levels(self) -> dict[str, int]:
+            return super().levels | {PROGRAM: 9}
+
+    def compared() -> set[int]:
+        sent.clear()
+        rounds(world)
+        return {sum(map(bool, checksums.values())) for _, _, checksums in sent if checksums}
+
+    world = Older(3)
+    world.registries = {node_id: registry(node_id - 1) for node_id in world.members}
+    world.start(1, 2)  # the third member holds the level back
+    sent = spy(world)
+    world.open()
+    operations = answer(*TOTALS), answer(1, 1, 1, name="b")
+    world.do(*operations)
+    assert compared() == {1}
+    world.do(*operations)
+    world.start(3)
+    world.until(lambda: world.leader.replica.multiplexer.levels[PROGRAM] >= 10)
+    world.do(*operations)
+    assert compared() == {1}
+    world.do(*operations)
+    assert compared() == {2}
 
 
 def test_restarts_snapshots_and_new_members_are_no_difference() -> None:
