@@ -12,14 +12,17 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Set
+from copy import deepcopy
 from dataclasses import is_dataclass
-from functools import cache
+from functools import cache, lru_cache
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
 import cattrs
 
 from folkmoot.primitives.values.typed_aliases import Aliases
+
+_CLASSES_CACHED = 256
 
 
 def is_model(kind: object) -> bool:
@@ -42,16 +45,53 @@ def model_items(model: Any) -> dict[str, object]:
     return declared | (model.model_extra or {})
 
 
-def register_models(converter: cattrs.Converter, *, is_brief: bool) -> None:
-    """Register the cattrs hooks for pydantic models.
+def validated_items(model: Any) -> dict[str, object]:
+    """Return `model_items` as the model's validation makes them, or nothing if that fails."""
+    items = deepcopy(model_items(model))  # a validator may change its argument
+    for name in _placeholders(model):
+        del items[name]
+    given = items["root"] if model.__pydantic_root_model__ else items
+    try:
+        return model_items(model.model_validate(given, strict=False, by_alias=False, by_name=True))
+    except ValueError:
+        return {}
 
-    With `is_brief`, sets are written in sorted order, so that equal models give equal data. That
-    data is only compared, never stored.
-    """
+
+@lru_cache(maxsize=_CLASSES_CACHED)
+def has_validators(kind: Any) -> bool:
+    """Return whether validating a model may run code other than pydantic's idempotent rules."""
+    schema = repr(dict(kind.__pydantic_core_schema__))
+    return any(mark in schema for mark in ("'function-", "'post_init'", "'custom_init': True"))
+
+
+def _placeholders(model: Any) -> list[str]:
+    """Return the fields that hold a default which their type rejects, as in `age: int = None`."""
+    kind: type = type(model)
+    found = ((name, getattr(model, name), one) for name, one in _invalid_defaults(kind).items())
+    return [name for name, item, one in found if type(item) is type(one) and item == one]
+
+
+@lru_cache(maxsize=_CLASSES_CACHED)
+def _invalid_defaults(kind: Any) -> dict[str, object]:
+    pydantic, invalid = sys.modules["pydantic"], {}
+    for name, field in kind.model_fields.items():
+        if field.is_required() or field.default_factory or field.exclude:
+            continue
+        rules = [one for one in field.metadata if not hasattr(one, "func")]  # without validators
+        try:
+            adapter = pydantic.TypeAdapter(Annotated[field.annotation, None, *rules])
+            adapter.validate_python(deepcopy(field.default), strict=False)
+        except pydantic.ValidationError:
+            invalid[name] = field.default
+        except (TypeError, RuntimeError, pydantic.PydanticUserError):
+            continue  # the type needs the model's configuration
+    return {} if kind.__pydantic_root_model__ else invalid
+
+
+def register_models(converter: cattrs.Converter) -> None:
+    """Register the cattrs hooks for pydantic models."""
     converter.register_structure_hook_factory(_is_delegated, _reader)
-    converter.register_unstructure_hook_factory(
-        _is_delegated, _brief_writer if is_brief else _writer
-    )
+    converter.register_unstructure_hook_factory(_is_delegated, _writer)
 
 
 def _is_delegated(kind: object) -> bool:
@@ -101,23 +141,30 @@ def with_aliases(
 def _writer(kind: object) -> Callable[[object], object]:
     dump = _adapter(kind).dump_python
     # Warnings are redundant: the caller reads the data back and rejects any difference.
-    return lambda value: dump(value, mode="json", by_alias=False, round_trip=True, warnings=False)
+    return lambda value: _normalize(
+        value, dump(value, mode="json", by_alias=False, round_trip=True, warnings=False)
+    )
 
 
-def _brief_writer(kind: object) -> Callable[[object], object]:
-    write = _writer(kind)
-    return lambda value: _sort_sets(value, write(value))
+def _normalize(value: Any, data: Any) -> Any:
+    """Sort the sets in `data`, the JSON form of `value`, and omit its `_placeholders`.
 
-
-def _sort_sets(value: Any, data: Any) -> Any:
-    """Sort the lists in `data` that represent sets in `value`."""
+    Equal models then have equal data in every process, and a placeholder is read back as itself.
+    """
+    if not isinstance(data, list | dict):
+        return data
     if getattr(value, "__pydantic_root_model__", False):
-        return _sort_sets(value.root, data)
+        return _normalize(value.root, data)
     if isinstance(data, list) and isinstance(value, Set | list | tuple) and len(value) == len(data):
-        items = list(map(_sort_sets, value, data))
+        items = list(map(_normalize, value, data))
         return sorted(items, key=repr) if isinstance(value, Set) else items
     if not isinstance(data, dict):
         return data
     if isinstance(value, dict) and len(value) == len(data):
-        return dict(zip(data, map(_sort_sets, value.values(), data.values()), strict=True))
-    return {name: _sort_sets(getattr(value, name, None), item) for name, item in data.items()}
+        return dict(zip(data, map(_normalize, value.values(), data.values()), strict=True))
+    omitted = _placeholders(value) if is_model(type(value)) else ()
+    return {
+        name: _normalize(getattr(value, name, None), item) if type(item) in (list, dict) else item
+        for name, item in data.items()
+        if name not in omitted
+    }

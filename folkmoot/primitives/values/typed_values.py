@@ -55,16 +55,20 @@ from folkmoot.primitives.values.typed_fields import (
     resolve_names,
 )
 from folkmoot.primitives.values.typed_models import (
+    has_validators,
     is_model,
     is_pydantic_dataclass,
     model_items,
     register_models,
+    validated_items,
     with_aliases,
 )
 
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
 _CONSTRUCTOR_HINT = ", as the class changes it each time it is made: do that before, in a function"
+_TYPE_HINT = "declare its type, or convert the value"
+_KEY_HINT = "declare the type of the keys, or use strings"
 _LOST_ZONE = "the time would lose its zone: keep the zone's name in another field"
 _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
@@ -163,13 +167,26 @@ class Structure:
             return self._loss_of_fields(value, back) if has_fields(kind) else _change(value, back)
         return "" if not has_fields(kind) and value == back else _other_type(value, back)
 
-    def _loss_of_model(self, value: object, back: object) -> str:
+    def _loss_of_model(self, value: Any, back: object) -> str:
         # Allow subclasses: a generic model `Box(...)` can be read back as its subclass `Box[int]`.
         if not isinstance(back, type(value)):
             return _other_type(value, back)
         found = model_items(back)
-        for name, item in model_items(value).items():
-            if loss := self._loss(item, found.get(name, ABSENT)):
+        items = model_items(value).items()
+        losses = {name: self._loss(item, found.get(name, ABSENT)) for name, item in items}
+        if not any(losses.values()):
+            return ""
+        # pydantic validates neither defaults nor assignments. Such a field may come back as its
+        # validation makes it, provided that validating it again changes nothing more.
+        once, twice = validated_items(value), validated_items(back)
+        for name, loss in losses.items():
+            if loss and not (
+                _may_be_unvalidated(value, name, loss)
+                and name in found.keys() & once.keys() & twice.keys()
+                and not (
+                    self._loss(once[name], found[name]) or self._loss(found[name], twice[name])
+                )
+            ):
                 return f".{name}{loss}"
         return ""
 
@@ -187,7 +204,7 @@ class Structure:
             if key not in back:
                 return (
                     f": a key of type {type(key).__qualname__} would come back as another, or not "
-                    "at all: declare the type of the keys, or use strings"
+                    f"at all: {_KEY_HINT}"
                 )
             if loss := self._loss(item, back[key]):
                 return f"[{key!r}]{loss}"
@@ -250,11 +267,16 @@ class Structure:
         return "", kind
 
 
+def _may_be_unvalidated(model: Any, name: str, loss: str) -> bool:
+    """Return whether a field's `loss` has another explanation than a validator that ran twice."""
+    is_converted = loss.endswith((_TYPE_HINT, _KEY_HINT))
+    kind: type = type(model)
+    return is_converted or name not in model.model_fields_set or not has_validators(kind)
+
+
 def _other_type(value: object, back: object) -> str:
-    return (
-        f": {type(value).__qualname__} would come back as {type(back).__qualname__}: declare its "
-        "type, or convert the value"
-    )
+    names = type(value).__qualname__, type(back).__qualname__
+    return f": {names[0]} would come back as {names[1]}: {_TYPE_HINT}"
 
 
 def _change(value: Any, back: Any) -> str:
@@ -305,7 +327,7 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
     _look_through_qualifiers(converter)
     fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
-    register_models(converter, is_brief=is_brief)
+    register_models(converter)
     _choose_hooks_uninterrupted(converter)
     return converter, fields
 

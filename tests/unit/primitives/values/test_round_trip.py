@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
 from random import Random
-from typing import Any, Optional
+from typing import Annotated, Any, Optional
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -140,3 +140,90 @@ def test_a_declared_type_is_accepted(kind, codec):
 def test_a_value_that_would_change_is_refused(kind, codec, value, words):
     with pytest.raises(UsageError, match=words):
         round_trip(kind, codec, value)
+
+
+FIELDS = [  # a type, a value as people write it, and what validation makes of that
+    (Colour, Colour.RED, Colour.RED),
+    (Colour, "red", Colour.RED),
+    (list[Colour], [Colour.RED], [Colour.RED]),
+    (dict[Colour, Decimal], {"red": 0}, {Colour.RED: Decimal(0)}),
+    (Decimal, "0.00", Decimal("0.00")),
+    (Decimal | None, "9.90", Decimal("9.90")),
+    (float, 0, 0.0),
+    (set[str], [], set()),
+    (frozenset[int], (2, 1, 2), frozenset({1, 2})),
+    (tuple[Path, ...], ["a/b"], (Path("a/b"),)),
+    (date, "2027-01-05", date(2027, 1, 5)),
+    (timedelta, 30, timedelta(seconds=30)),
+    (UUID, str(UUID(int=7)), UUID(int=7)),
+    (Shop, {"opens": "09:00:00"}, Shop(opens=time(9))),
+    (str, " Ann ", " Ann "),
+    (list[str], [" Ann "], [" Ann "]),
+]
+OPTIONS = {
+    "use_enum_values": True,
+    "str_strip_whitespace": True,
+    "str_to_lower": True,
+    "validate_default": True,
+    "validate_assignment": True,
+    "populate_by_name": True,
+    "from_attributes": True,
+    "arbitrary_types_allowed": True,
+    "revalidate_instances": "always",
+    "extra": "forbid",
+    "alias_generator": str.upper,
+}
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+@pytest.mark.parametrize("seed", range(scaled(2, 40)))
+def test_a_model_reads_back_as_its_validation_makes_it(seed, codec):
+    random = Random(seed)
+    for _ in range(25):
+        config = dict(random.sample([*OPTIONS.items()], random.randrange(5)))
+        fields = dict(zip("abc", random.sample(FIELDS, 3), strict=True))
+        declared = {name: field[:2] for name, field in fields.items()}
+        kind = pydantic.create_model("Model", __config__=config, **declared)
+        value = kind()
+        for name, (_, written, _) in fields.items():
+            if random.random() < 0.5:
+                setattr(value, name, written)
+        valid = kind.model_validate({name: one[2] for name, one in fields.items()}, by_name=True)
+        (back,) = round_trip(list[kind], codec, [value])
+        assert dict(back) == dict(valid), (config, value)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_default_that_its_type_rejects_reads_back_as_itself(strict):
+    class Person(pydantic.BaseModel, strict=strict):
+        age: int = None
+        name: str = pydantic.Field("", min_length=1)
+        credit: Decimal = "0.00"
+
+    (back,) = round_trip(list[Person], "json", [Person()])
+    assert back == Person(credit=Decimal(0))
+    assert round_trip(Person, "json", Person(age=3, name="a")).age == 3
+
+
+@pytest.mark.parametrize(
+    ("kind", "change", "default", "given"),
+    [
+        (int, lambda n: n + 1, 0, {}),
+        (Decimal, lambda n: n + 1, "0", {}),
+        (str, lambda text: text.removeprefix("a"), "", {"field": "aab"}),
+        (list[int], lambda items: items[1:], [], {"field": [1, 2]}),
+        (Any, lambda same: same, Decimal(1), {}),
+        (dict[str, Any], lambda same: same, {"a": Colour.RED}, {}),
+    ],
+)
+def test_a_model_that_would_lose_something_is_refused(kind, change, default, given):
+    field = Annotated[kind, pydantic.AfterValidator(change)], default
+    made = pydantic.create_model("Model", field=field)
+    with pytest.raises(UsageError, match="would come back"):
+        round_trip(made, "msgpack", made(**given))
+
+
+def test_equal_models_have_equal_encodings():
+    kind = pydantic.RootModel[set[int]]
+    encode = Values(kind, "msgpack", bytes_max=lambda: 1 << 20).encode
+    assert encode("", kind([0, 8])) == encode("", kind([8, 0]))
