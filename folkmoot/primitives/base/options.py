@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, runtime_che
 
 from folkmoot.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
-from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, integer, seconds
+from folkmoot.core.types import (
+    DURATION_MAX_S,
+    Consistency,
+    Duration,
+    integer,
+    plain_scalar,
+    seconds,
+)
 from folkmoot.primitives.maps._expiry import EPOCH
 
 # Unlike `type[V]`, `TypeForm[V]` (PEP 747) also matches a union or a `Literal`. Each factory has an
@@ -64,6 +71,16 @@ def required_version(if_version: int | None, least: int = 0) -> int:
             "omit the argument to write unconditionally"
         )
     return integer(if_version, "if_version", least)
+
+
+def is_owned(owned: object) -> bool:
+    """Validate `owned=`. A grant or lease would be true, but the key would not end with it."""
+    if type(flag := plain_scalar(owned)) is not bool:
+        raise UsageError(
+            f"owned={owned!r}: expected True or False. True ties the data to this client's "
+            "session; to end it together with a grant, give both the same lease="
+        )
+    return flag
 
 
 @runtime_checkable

@@ -145,6 +145,8 @@ Do not extend this set. A subclass opts into newer commands with `folkmoot_adopt
 """
 MAP_PROXY_COMMANDS = frozenset({"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"})
 """The commands that a machine must list in `folkmoot_adopts` if its proxy subclasses `Map`."""
+VALUE_TOUCH_LEVEL = 10
+"""The feature level from which a value has `folkmoot_touch_if` too."""
 
 
 class MapState(TypedDict):

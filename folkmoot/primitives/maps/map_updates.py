@@ -30,8 +30,10 @@ from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from folkmoot.primitives.maps.map_access import MapAccess
 from folkmoot.primitives.maps.map_machine import (
     KEEP,
+    VALUE_TOUCH_LEVEL,
     MapMachine,
 )
+from folkmoot.primitives.values.identities import Edit
 
 V = TypeVar("V")
 
@@ -71,10 +73,13 @@ class MapUpdates(MapAccess[V], Generic[V]):
         Calls from one client for the same key run one at a time. If the function raises, nothing is
         written. Each retry follows a short random delay.
 
+        If the encoded value is unchanged, or the key is absent and the function returns `None`, the
+        key keeps its version and watchers see nothing. `fence` is still checked, and an existing
+        key still gets the new expiry.
+
         Stored fields that your class lacks are kept at any depth, unless the codec is a custom one.
-        List elements are matched by content: they can be added, removed and reordered, but editing
-        one that has unknown fields, or removing it while adding another, raises `UsageError`. Keep
-        such records in a dict.
+        A list's elements keep theirs when they are edited in place or moved. Putting a new object,
+        such as an edited copy, in the place of one that has such fields raises `UsageError`.
 
         Args:
             key: The key.
@@ -131,6 +136,7 @@ class MapUpdates(MapAccess[V], Generic[V]):
                 found, _ = await self._read(MapMachine.entry, key, timeout=left.seconds())
                 stored, version = (None, 0) if found is None else found[:2]
                 old = None if stored is None else self._values.decode(key, stored)
+                before = self._values._objects_in(old) if keep_unknown else []  # noqa: SLF001
                 value = await compute(old)
                 if value is None and _is_mutable(old):
                     what = "the function returned None: return the value, even if modified in place"
@@ -144,10 +150,12 @@ class MapUpdates(MapAccess[V], Generic[V]):
                     if isinstance(value, Deletion):
                         await self._change(MapMachine.delete, key, version, **rest)
                         return None
-                    data = self._values.encode(key, value)
-                    if keep_unknown and stored is not None:
-                        data = self._values.keep_unknown(key, stored, data)
-                    await self._change(MapMachine.set, key, data, ttl_ms, version, **rest)
+                    data = None
+                    if stored is not None or value is not None:
+                        data = self._values.encode(key, value)
+                    if keep_unknown and stored is not None and data is not None:
+                        data = self._values._keep_unknown(key, stored, data, Edit(before, value))  # noqa: SLF001
+                    await self._store(key, stored, version, data, ttl_ms, rest)
                 except ConditionFailed:
                     await back_off(self._resource, failures, begun, left)
                 else:
@@ -156,6 +164,30 @@ class MapUpdates(MapAccess[V], Generic[V]):
             f"{self!r}, key {key!r}: other clients changed it on {attempts} attempts; "
             "hold a lock around the change"
         )
+
+    async def _store(
+        self,
+        key: str,
+        stored: bytes | None,
+        version: int,
+        data: bytes | None,
+        ttl_ms: int,
+        options: WriteOptions,
+    ) -> None:
+        """Send the least that turns `stored` into `data`. Both are None if the key stays absent.
+
+        If that is nothing, `modify` has taken effect at its read, which is linearizable.
+        """
+        if data is not None and (data != stored or (ttl_ms != KEEP and not self._can_touch())):
+            await self._change(MapMachine.set, key, data, ttl_ms, version, **options)
+        elif data is not None and ttl_ms != KEEP:
+            await self._change(MapMachine.folkmoot_touch_if, key, ttl_ms, version, None, **options)
+        elif options["fence"] is not None:
+            await self._write(MapMachine.check, key, version, **options)
+
+    def _can_touch(self) -> bool:
+        is_value = self._resource.type_name == "value"
+        return not is_value or self._client.core.feature_level >= VALUE_TOUCH_LEVEL
 
     async def get_or_compute(
         self,

@@ -19,9 +19,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from folkmoot.primitives.values.identities import Edit
 from folkmoot.primitives.values.interruption import raise_interruption
 
 _UINT8 = b"\xcc"
+
+Merge = Callable[[bytes, bytes, Edit | None], bytes]
 
 
 class Functions(NamedTuple):
@@ -31,7 +34,7 @@ class Functions(NamedTuple):
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     essence: Callable[[bytes], bytes]
-    merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
+    merge: Merge = lambda stored, data, edit: data
     """Adds a stored value's undeclared fields to new data, or else returns that same object."""
 
 
@@ -131,20 +134,20 @@ def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
     return Functions(msgpack.name, encode, decode, essence, _merger(json, msgpack))
 
 
-def _merger(json: Functions, msgpack: Functions) -> Callable[[bytes, bytes], bytes]:
+def _merger(json: Functions, msgpack: Functions) -> Merge:
     """Return a function that copies a stored value's undeclared fields into a new value.
 
     If there are any, the result is in the stored value's codec, because the other codec may be
     unable to encode them.
     """
 
-    def merge(stored: bytes, data: bytes) -> bytes:
+    def merge(stored: bytes, data: bytes, edit: Edit | None) -> bytes:
         old, new = (msgpack if is_msgpack(one) else json for one in (stored, data))
         if old is not new:
             known = old.encode(old.decode(stored))
-            if old.merge(stored, known) is known:
+            if old.merge(stored, known, None) is known:
                 return data
-        merged = old.merge(stored, data if old is new else old.encode(new.decode(data)))
+        merged = old.merge(stored, data if old is new else old.encode(new.decode(data)), edit)
         return unambiguous(merged) if old is msgpack else merged
 
     return merge

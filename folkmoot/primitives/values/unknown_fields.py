@@ -5,15 +5,19 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from copy import deepcopy
 from typing import Any
 
+from folkmoot.primitives.values.identities import ROOT, Moves, Path
 from folkmoot.primitives.values.interruption import raise_interruption
 
 
-def restore_unknown(stored: Any, new: Any, rewrite: Callable[[Any], Any]) -> Any:
+def restore_unknown(
+    stored: Any, new: Any, rewrite: Callable[[Any], Any], moves: Callable[[], Moves]
+) -> Any:
     """Return `new` with the fields of `stored` that the caller's type does not declare.
 
     `rewrite` converts data to that type and back, which drops those fields. It also renames the
@@ -33,7 +37,7 @@ def restore_unknown(stored: Any, new: Any, rewrite: Callable[[Any], Any]) -> Any
         names -= read
     if not names:
         return new
-    merged = _merge(stored, known, new, "$")
+    merged = _Merge(stored, known, moves()).restore(new, ROOT, ROOT)
     if not _reads_alike(new, merged, rewrite):
         raise ValueError("they would change the new value")
     return merged
@@ -81,44 +85,103 @@ def _agrees(found: Any, first: Any, second: Any) -> bool:
     return _canonical(found) == _canonical(first) or _canonical(first) != _canonical(second)
 
 
-def _merge(stored: Any, known: Any, new: Any, path: str) -> Any:
-    if not type(stored) is type(known) is type(new):
-        return new
-    if type(new) is list and _has_unknown(stored, known):
-        return _merge_list(stored, known, new, path)
-    if type(new) is not dict:
-        return new
-    merged = dict(new)
-    for key, item in stored.items():
-        if key not in known:
-            merged.setdefault(key, item)
-        elif key in new:
-            merged[key] = _merge(item, known[key], new[key], f"{path}.{key}")
-    return merged
+class _Merge:
+    """Copies the undeclared fields of each stored record into its counterpart in the new value.
 
-
-def _merge_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> list[Any]:
-    """Copy the undeclared fields of a stored list's elements into the equal elements of `new`.
-
-    Elements are matched by content, because a match by position could give one element another's
-    fields. Raises ValueError if they cannot be matched safely.
+    The counterpart is the same object, wherever it is now. Failing that, it is whatever has the
+    same key, or in a list an equal element. A match by position could give one element another's
+    fields.
     """
-    if len(stored) != len(known) or not all(map(_corresponds, stored, known)):
-        raise ValueError(f"decoding reorders or changes the elements of {path}")
-    unmatched: dict[str, deque[tuple[Any, Any]]] = defaultdict(deque)
-    for whole, seen in zip(stored, known, strict=True):
-        unmatched[_canonical(seen)].append((whole, seen))
-    merged, has_additions = [], False
-    for item in new:
-        equal = unmatched[_canonical(item)]
-        has_additions |= not equal
-        merged.append(_merge(*equal.popleft(), item, f"{path}[]") if equal else item)
-    if has_additions and any(_has_unknown(*pair) for pairs in unmatched.values() for pair in pairs):
-        raise ValueError(
-            f"an element of {path} that has such fields was edited or replaced; keep editable "
-            "records in a dict, by ID"
-        )
-    return merged
+
+    def __init__(self, stored: Any, known: Any, moves: Moves) -> None:
+        self._originals = dict(_containers(stored, known, ROOT))
+        self._moves = moves
+
+    def restore(self, new: Any, path: Path, origin: Path) -> Any:
+        """Merge the part at `path`, which is from `origin` (empty: nowhere) unless it has moved."""
+        origin = self._moves.get(path, origin)
+        stored, known = self._originals.get(origin, (None, None))
+        if type(new) is list:
+            needs_match = type(stored) is list and _has_unknown(stored, known)
+            matches = self._match(new, path, origin) if needs_match else {}
+            return [
+                self.restore(item, (*path, at), (*origin, matches[at]) if at in matches else ())
+                for at, item in enumerate(new)
+            ]
+        if type(new) is not dict:
+            return new
+        merged = {
+            key: self.restore(new[key], (*path, key), origin and (*origin, key)) for key in new
+        }
+        if type(stored) is not dict or stored.keys() <= known.keys():
+            return merged
+        unknown = {key: item for key, item in stored.items() if key not in known}
+        # Keep the stored order if possible, so that an unchanged value has the same encoding.
+        return stored | merged if [*new] == [*known] else merged | unknown | merged
+
+    def _match(self, new: list[Any], path: Path, origin: Path) -> dict[int, int]:
+        """Map indexes of `new` to those of the stored list. Raises ValueError if that is unsafe."""
+        stored, known = self._originals[origin]
+        where = "".join(f"[{key}]" if type(key) is int else f".{key}" for key in origin)[1:]
+        if not _are_aligned(stored, known):
+            raise ValueError(f"decoding reorders or changes the elements of {where}")
+        sources = {at: self._moves.get((*path, at), ()) for at in range(len(new))}
+        matches = {at: source[-1] for at, source in sources.items() if source[:-1] == origin}
+        others = {at: new[at] for at, source in sources.items() if not source}
+        matches |= _match_equal(known, others, matches)
+        # An unmatched object may be an edited copy of a lost element, unless it extends the list
+        # at an end that has lost none.
+        old_side, new_side = _sides(matches.values()), _sides(matches)
+        lost = {*range(len(stored))} - {*matches.values()}
+        losing = {old_side(at) for at in lost if _has_unknown(stored[at], known[at])}
+        if losing and any(new_side(at) in {0, *losing} for at in others if at not in matches):
+            raise ValueError(
+                f"an element of {where} that has such fields was replaced by a new object; edit it "
+                "in place, or keep such records in a dict, by ID"
+            )
+        return matches
+
+
+def _match_equal(known: list[Any], new: dict[int, Any], same: dict[int, int]) -> dict[int, int]:
+    """Match the elements in `new` with equal ones, given the indexes of the `same` objects.
+
+    One that was added at one end is not matched with one that was dropped from the other.
+    """
+    old_side, new_side = _sides(same.values()), _sides(same)
+    unmatched: dict[tuple[int, str], deque[int]] = defaultdict(deque)
+    for at in sorted({*range(len(known))} - {*same.values()}):
+        unmatched[old_side(at), _canonical(known[at])].append(at)
+    matches = {}
+    for at, item in new.items():
+        side, content = new_side(at), _canonical(item)
+        for near in (side, 0) if side else (0, -1, 1):
+            if equal := unmatched[near, content]:
+                matches[at] = equal.popleft()
+                break
+    return matches
+
+
+def _sides(indexes: Collection[int]) -> Callable[[int], int]:
+    """Return a function that gives -1 before all `indexes`, 1 after them all, and otherwise 0."""
+    first, last = min(indexes, default=0), max(indexes, default=math.inf)
+    return lambda at: (at > last) - (at < first)
+
+
+def _containers(stored: Any, known: Any, path: Path) -> Iterator[tuple[Path, tuple[Any, Any]]]:
+    """Yield each dict and list of `stored` with its path and its decoded form."""
+    if type(stored) is type(known) is dict:
+        keys = [key for key in stored if key in known]
+    elif type(stored) is type(known) is list:
+        keys = [*range(len(stored))] if _are_aligned(stored, known) else []
+    else:
+        return
+    yield path, (stored, known)
+    for key in keys:
+        yield from _containers(stored[key], known[key], (*path, key))
+
+
+def _are_aligned(stored: list[Any], known: list[Any]) -> bool:
+    return len(stored) == len(known) and all(map(_corresponds, stored, known))
 
 
 def _corresponds(stored: Any, known: Any) -> bool:
@@ -126,7 +189,10 @@ def _corresponds(stored: Any, known: Any) -> bool:
     if type(stored) is type(known) is dict:
         return all(_corresponds(stored[key], known[key]) for key in stored.keys() & known.keys())
     if type(stored) is type(known) is list:
-        return len(stored) == len(known) and all(map(_corresponds, stored, known))
+        # A set may have been stored in any order.
+        return _are_aligned(stored, known) or (
+            sorted(map(_canonical, stored)) == sorted(map(_canonical, known))
+        )
     # Comparing the reprs makes NaN equal to itself.
     return bool(stored == known) or repr(stored) == repr(known)
 

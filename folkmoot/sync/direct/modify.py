@@ -74,6 +74,7 @@ class DirectModify(DirectCall):
             raise
         if process is not thread.this_process():
             raise forked_in_function(process.pid)
+        self._raise_any_loss()  # an unchanged value causes no write that would notice it
         return result
 
     def _raise_any_loss(self) -> None:

@@ -21,8 +21,9 @@ async def use(cluster: Any, other: Any) -> None:
         assert isinstance(change, folkmoot.Changed)
         assert (change.value, change.old, change.revision) == ("e", "d", revision)
     assert await mine.modify(lambda value: value + "!") == "e!"
+    assert await mine.modify(lambda value: value, ttl=60) == "e!"
     assert await mine.delete()
     assert not await mine.delete()
 
 
-TABLE = table_of_kin(use, nothing_more, {"folkmoot_delete_if"})
+TABLE = table_of_kin(use, nothing_more, {"folkmoot_delete_if", "folkmoot_touch_if"})

@@ -340,7 +340,9 @@ def test_threads_take_turns_to_modify_a_key(cluster) -> None:
         assert sorted(other.result(WITHIN_S) for other in others) == [2, 3, 4]
 
 
-@pytest.mark.parametrize("outcome", [lambda: 1, lambda: 1 / 0], ids=["result", "error"])
+@pytest.mark.parametrize(
+    "outcome", [lambda: 1, lambda: None, lambda: 1 / 0], ids=["result", "unchanged", "error"]
+)
 def test_a_loss_during_the_function_is_raised(cluster, rival, outcome) -> None:
     def function(_):
         rival.call(lambda: rival.cluster.lock("lost").break_lock())

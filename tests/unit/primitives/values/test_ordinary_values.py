@@ -191,8 +191,9 @@ def test_unknown_fields_stay_with_their_record(line, codec):
     assert merge(dict[str, line], {"a": a, "b": b}, {"a": line(n=5)}) == {"a": {"n": 5, "x": "a"}}
     assert merge(list[line], [a, b], [line(n=3), line(n=2), line(n=1)]) == [{"n": 3}, b, a]
     assert merge(list[line], [a, b], [line(n=2)]) == [b]
-    with pytest.raises(UsageError, match="edited or replaced"):
-        merge(list[line], [a, b], [line(n=2), line(n=3)])
+    assert merge(list[line], [a, b], [line(n=2), line(n=3)]) == [b, {"n": 3}]
+    with pytest.raises(UsageError, match="replaced by a new object"):
+        merge(list[line], [a, b], [line(n=3), line(n=2)])
 
 
 def test_groups_assign_an_enum_key_like_its_string():
