@@ -58,7 +58,7 @@ COMMANDS = {
         *_WATCH,
     },
     "tree": _KEYS | {"grow", "cut", "cut_leaf"},
-    "value": _KEYS | {"folkmoot_delete_if"},
+    "value": _KEYS | {"folkmoot_delete_if", "folkmoot_touch_if"},
 }
 
 
