@@ -1,4 +1,4 @@
-"""Job store failures, "run now" requests across a change of leader, and a standby's own jobs."""
+"""Job store failures, "run now" requests across a change of leader, and one-off jobs."""
 
 import queue
 import threading
@@ -11,8 +11,8 @@ import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED
 from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
-from apscheduler.schedulers.base import STATE_RUNNING
 
+from folkmoot import UsageError
 from folkmoot.integrations import apscheduler
 from folkmoot.integrations._run_requests import RunRequests
 from tests.support.polling import wait_until
@@ -50,7 +50,9 @@ class Site:
 
     def runs(self, scheduler):
         """Return the jobs that run before a marker that is due now."""
-        marker = scheduler.add_job("os:getpid", id=str(uuid4()))
+        marker = scheduler.add_job(
+            "os:getpid", "cron", year=2999, id=str(uuid4()), next_run_time=now()
+        )
         return list(iter(lambda: self.ran.get(timeout=10), marker.id))
 
     def stop(self, scheduler):
@@ -155,53 +157,39 @@ def add_one_off(scheduler, name="mail"):
     scheduler.add_job("os:getpid", id=name, name=name, replace_existing=True)
 
 
-def stranded(caplog):
-    return [one for one in caplog.messages if "does not lead" in one]
-
-
-@pytest.mark.parametrize("moment", ["at once", "later"])
-def test_a_standby_reports_its_first_one_off_job(site, caplog, moment):
-    leader = site.private_leader()
-    standby = site.start(site.create(None))
-    if moment == "later":
-        wait_until(site.cluster.election("jobs").candidates)
-    for name in "first", "second":
-        add_one_off(standby, name)
-    wait_until(site.cluster.election("jobs").candidates)
-    (warning,) = stranded(caplog)
-    assert "'first'" in warning
-    assert "shared job store" in warning
-    site.stop(leader)
-    assert site.runs(standby) == ["first", "second"]
+@pytest.mark.parametrize("leads", [False, True])
+def test_every_process_refuses_a_one_off_job_in_its_memory(site, leads):
+    if not leads:
+        site.private_leader()
+    scheduler = site.start(site.create(None))
+    with pytest.raises(UsageError, match=r"'mail'.*put\(.*shared job store"):
+        add_one_off(scheduler)
+    assert scheduler.get_job("mail") is None
 
 
 @pytest.mark.parametrize("job", ["before only_one", "recurring", "in a shared store"])
-def test_a_standby_reports_no_other_job(site, caplog, job):
+def test_a_standby_accepts_other_jobs(site, job):
     site.private_leader()
     standby = site.create("shared" if job == "in a shared store" else None)
     add_one_off(standby)
     site.start(standby)
-    wait_until(site.cluster.election("jobs").candidates)
     if job != "before only_one":
         (add_daily if job == "recurring" else add_one_off)(standby, "other")
-    assert not stranded(caplog)
+    assert len(standby.get_jobs()) == 1 + (job != "before only_one")
 
 
-def test_a_sole_scheduler_reports_no_job_before_its_election_or_while_paused(site, caplog):
-    scheduler = site.start(site.create(None))
-    add_one_off(scheduler)
-    assert site.runs(scheduler) == ["mail"]
-    scheduler.pause()
-    add_one_off(scheduler)
-    site.stop(scheduler)
-    wait_until(lambda: site.cluster.election("jobs").leader() is None)
-    assert not stranded(caplog)
+def test_a_running_job_can_add_a_one_off_job_to_its_own_scheduler_only(site):
+    scheduler, errors = site.create(None), []
+    other = site.create(None)
 
+    def first():
+        with pytest.raises(UsageError) as refusal:
+            add_one_off(other)
+        errors.append(refusal.value)
+        add_one_off(scheduler)
 
-def test_a_former_leader_reports_a_one_off_job(site, caplog):
-    former = site.private_leader()
-    successor, election = site.start(site.create(None)), site.cluster.election("jobs")
-    election.transfer_to(wait_until(election.candidates)[0].number)
-    wait_until(lambda: successor.state == STATE_RUNNING and election.candidates())
-    add_one_off(former)
-    assert len(stranded(caplog)) == 1
+    apscheduler.only_one(other, site.cluster, "other jobs")
+    scheduler.add_job(first, id="first", misfire_grace_time=None)
+    site.start(scheduler)
+    wait_until(lambda: "mail" in site.runs(scheduler))
+    assert len(errors) == 1

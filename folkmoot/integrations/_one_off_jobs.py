@@ -1,0 +1,40 @@
+"""Refuses a one-off job that would exist only in one process's memory.
+
+A standby would never run it, and a leader would lose it in a failover. The leader refuses it too,
+so that the outcome does not depend on which web worker handles a request.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from apscheduler.executors.base import run_job
+from apscheduler.triggers.date import DateTrigger
+
+from folkmoot import UsageError
+from folkmoot.integrations._run_requests import may_be_shared
+from folkmoot.runtime.stacks import local_of, own_stack
+
+
+def refuse_one_off_jobs(scheduler: Any) -> None:
+    """Check each job that is added after the scheduler has started."""
+    add = scheduler._real_add_job  # noqa: SLF001
+
+    def checked_add(job: Any, alias: str, replace_existing: bool) -> None:
+        is_private = not may_be_shared(scheduler._jobstores.get(alias))  # noqa: SLF001
+        is_late_one_off = scheduler.running and isinstance(job.trigger, DateTrigger)
+        if is_late_one_off and is_private and not _is_in_job_of(scheduler):
+            raise UsageError(
+                f"the one-off job {job.name!r} would exist only in this process, and never run "
+                "unless it leads: use a queue's put(delay=), or a shared job store such as "
+                "SQLAlchemyJobStore. If every process adds it at startup, add it before only_one()"
+            )
+        add(job, alias, replace_existing)
+
+    scheduler._real_add_job = checked_add  # noqa: SLF001
+
+
+def _is_in_job_of(scheduler: Any) -> bool:
+    """Return whether the caller is one of the scheduler's running jobs."""
+    jobs = (local_of(frame, "job") for frame in own_stack() if frame.f_code is run_job.__code__)
+    return any(job._scheduler is scheduler for job in jobs)  # noqa: SLF001
