@@ -9,13 +9,29 @@ from typing import Any
 
 from folkmoot.runtime.native import gevent_patches
 from folkmoot.runtime.reloader import main_stack
-from folkmoot.runtime.stacks import local_of
+from folkmoot.runtime.stacks import local_of, own_stack
+
+_GUNICORN_FORK = "gunicorn.arbiter", "spawn_worker"
 
 
 def is_server_master() -> bool:
     """Whether this is the master of gunicorn or uWSGI, which forks the workers."""
     uwsgi: Any = sys.modules.get("uwsgi")
     return (hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0) or _is_gunicorn_master()
+
+
+def is_new_worker_of(master_pid: int) -> bool:
+    """Whether a master has just forked this process as a web worker. Call it in a fork hook.
+
+    The master's other children, such as a process pool's, and the children of workers are not.
+    """
+    if os.getppid() != master_pid:
+        return False
+    uwsgi: Any = sys.modules.get("uwsgi")
+    return (hasattr(uwsgi, "worker_id") and uwsgi.worker_id() > 0) or any(
+        (frame.f_globals.get("__name__"), frame.f_code.co_name) == _GUNICORN_FORK
+        for frame in own_stack()
+    )
 
 
 def is_master_without_greenlets() -> bool:

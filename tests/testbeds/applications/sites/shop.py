@@ -15,7 +15,7 @@ class Shop:
 
     def start_background_work(self):
         self.cluster.election("job").campaign(on_elected=self.job).start()
-        self.sales.on_message(self.on_sale).restart_after_fork()
+        self.sales.on_message(self.on_sale)
 
     def sell(self, order):
         price = self.settings.get("price")
