@@ -5,6 +5,7 @@ Two sites take the same steps. One has workers of both releases, and the control
 
 import math
 import subprocess
+import sys
 import types
 from contextlib import ExitStack
 from datetime import UTC, timedelta
@@ -34,15 +35,22 @@ MOVED_PACKAGES = {
 }
 
 
-@cache
-def previous_release():
-    """Return the previous release's integration, which runs on today's client."""
-    command = ["git", "show", f"{LATEST}:folkmoot/integrations/apscheduler.py"]
-    module = types.ModuleType("previous_apscheduler")
+def _released_module(name):
+    command = ["git", "show", f"{LATEST}:folkmoot/integrations/{name}.py"]
+    module = types.ModuleType(f"previous_{name}")
     source = subprocess.check_output(command, cwd=ROOT, text=True)
     for old, new in MOVED_PACKAGES.items():
         source = source.replace(f"from folkmoot.{old}.", f"from folkmoot.{new}.")
     exec(source, vars(module))
+    return module
+
+
+@cache
+def previous_release():
+    """Return the previous release's integration, which runs on today's client."""
+    removed = {"folkmoot.integrations._stranded_jobs": _released_module("_stranded_jobs")}
+    with mock.patch.dict(sys.modules, removed):
+        module = _released_module("apscheduler")
     module.LOOK_S = POLL_S
     return module
 

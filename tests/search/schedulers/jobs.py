@@ -116,7 +116,7 @@ class Site:
             scheduler.resume_job(job)
         elif action == "run_now" and self._is_shared and scheduler.get_job(job).next_run_time:
             scheduler.modify_job(job, next_run_time=self.now + duration - timedelta(seconds=0.5))
-        elif action == "run_once":
+        elif action == "run_once" and self._is_shared:  # a memory store refuses it
             options = {"id": "once", "replace_existing": True, "misfire_grace_time": 600}
             run_date = self.now + timedelta(minutes=15)
             scheduler.add_job(note, "date", [side, "once"], run_date=run_date, **options)
