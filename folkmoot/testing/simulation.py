@@ -421,8 +421,7 @@ class Simulation:
         """
         found = self._find(process)
         self._tell(f"{found.name} is cut off until its session has expired")
-        timeouts = [client.config.session_timeout_s for client in found.clients]
-        self.partition(found, seconds=1.5 * max(timeouts, default=SESSION_S))
+        self.partition(found, seconds=1.5 * _longest_session_s([found]))
 
     def partition(self, *who: Process[Any] | str | int, seconds: float | None = None) -> None:
         """Isolate processes and servers from all others.
@@ -437,6 +436,18 @@ class Simulation:
         self._network.apart.append(inside)
         if seconds is not None:
             self._later(seconds, self._reunite, names, inside)
+
+    def lose_quorum(self, seconds: float) -> None:
+        """Isolate so many servers, each by itself, that the cluster cannot commit anything.
+
+        Clients lose their sessions if this lasts longer than their session timeout.
+
+        Args:
+            seconds: The duration, in virtual seconds.
+        """
+        self._tell(f"the cluster has no quorum for {seconds:.1f} s")
+        for node_id in sorted(self._rng.sample(sorted(self._nodes), (len(self._nodes) + 1) // 2)):
+            self.partition(node_id, seconds=seconds)
 
     def heal(self) -> None:
         """Remove all partitions."""
@@ -494,6 +505,9 @@ class Simulation:
     def disturb(self, seconds: float = 60.0) -> None:
         """Inject a sequence of random faults, determined by the seed.
 
+        They are pauses, partitions, crashes of the leader, and losses of the quorum that outlast
+        every session.
+
         Args:
             seconds: The duration, in virtual seconds.
         """
@@ -520,14 +534,17 @@ class Simulation:
                 continue
             what, seconds = chance.random(), chance.uniform(0.1, 3 * SESSION_S)
             victim = chance.choice(running)
-            if what < 0.6:
+            if what < 0.55:
                 if chance.random() < 0.7:  # usually pause until the session has expired
                     seconds = max(seconds, chance.uniform(1.3, 3) * SESSION_S)
                 await self._pause_at_random_step(victim, seconds)
-            elif what < 0.8:
+            elif what < 0.7:
                 self.partition(victim, seconds=seconds)
-            else:
+            elif what < 0.85:
                 self.kill_leader(back_after=seconds)
+            else:
+                seconds = chance.uniform(1.3, 3) * _longest_session_s(running)
+                self.lose_quorum(seconds)
             await asyncio.sleep(seconds)
 
     async def _pause_at_random_step(self, victim: Process[Any], seconds: float) -> None:
@@ -625,6 +642,11 @@ class Simulation:
 
     def _tell(self, text: str) -> None:
         self.story.append(f"{self.time:8.3f} s  {text}")
+
+
+def _longest_session_s(processes: Sequence[Process[Any]]) -> float:
+    timeouts = (client.config.session_timeout_s for one in processes for client in one.clients)
+    return max(timeouts, default=SESSION_S)
 
 
 def _leads(node: Node) -> bool:

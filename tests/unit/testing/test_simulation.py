@@ -41,8 +41,21 @@ def test_nothing_is_counted_twice_or_lost_whatever_happens() -> None:
     assert [simulate(test, seed=seed) for seed in range(4)] == runs[:4]
     assert len({str(run) for run in runs}) == len(runs)
     told = str(runs)
-    for fault in ("is paused", "cut off from the rest", "the leader, is killed"):
+    for fault in ("is paused", "cut off from the rest", "the leader, is killed", "has no quorum"):
         assert fault in told, "`disturb` has all of these"
+
+
+@pytest.mark.parametrize("servers", [1, 2, 3, 5])
+def test_losing_the_quorum_costs_a_session_and_then_passes(servers: int) -> None:
+    async def test(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            held = await cluster.lock("l").acquire()
+            simulation.lose_quorum(8)
+            await simulation.sleep(7)
+            assert not held.held
+            assert await cluster.counter("n").add(1, timeout=10) == 1
+
+    simulate(test, seed=1, servers=servers)
 
 
 def test_a_pause_costs_the_lock_and_not_the_counting() -> None:
