@@ -35,20 +35,24 @@ V = TypeVar("V")
 Function = Callable[[Term[Any]], object]
 
 
-class _Candidate(Candidacy[election.Term[V]]):
+class ThreadCandidacy(Candidacy[election.Term[V]]):
     """A campaign's state in one process. `on_elected` and `on_lost` run in the campaign's
     thread.
     """
 
     def __init__(
-        self, proxy: Proxy[Any], functions: tuple[Function | None, Function | None]
+        self,
+        proxy: object,
+        cluster: ClusterBase,
+        functions: tuple[Function | None, Function | None],
     ) -> None:
         super().__init__(proxy)
         self.blocking_term: Term[V] | None = None
-        self._cluster: ClusterBase = proxy.cluster
+        self._cluster = cluster
         self._on_elected, self._on_lost = functions
 
     async def lead(self, counterpart: election.Term[V]) -> None:
+        """Run `on_elected` in the thread, and then wait for the term to end."""
         term = self.blocking_term = Term(self._cluster, counterpart)
         call, holder = thread.present_call(), term._holder  # noqa: SLF001
         if self._on_lost is not None:
@@ -63,6 +67,7 @@ class _Candidate(Candidacy[election.Term[V]]):
             holder.ask_to_stop()
 
     async def lost(self, _: object) -> None:
+        """Run `on_lost` in the thread."""
         term, function = self.blocking_term, self._on_lost
         if function is not None and term is not None:
             call = thread.present_call()
@@ -75,7 +80,7 @@ def _call(function: Function, term: Term[Any]) -> None:
     finished_answer(function, call_and_free(function, term))
 
 
-class Campaign(Background[_Candidate[V]], Generic[V]):
+class Campaign(Background[ThreadCandidacy[V]], Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 
     It is safe to create at import time. Each process becomes a separate candidate when it first
@@ -214,11 +219,11 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
 
-    def _is_active(self, candidate: _Candidate[V]) -> bool:
+    def _is_active(self, candidate: ThreadCandidacy[V]) -> bool:
         session = self._cluster.session()
         return candidate.error is None and session.is_started and not session.is_closed
 
-    def _new_loop(self) -> _Candidate[V]:
+    def _new_loop(self) -> ThreadCandidacy[V]:
         self._needs_start = False
         if self._lease is not None and thread.this_process() is not self._creator:
             raise UsageError(
@@ -227,9 +232,9 @@ class Campaign(Background[_Candidate[V]], Generic[V]):
             )
         # Let the caller see any error, such as the use of an embedded cluster after a fork.
         self._nominate()
-        return _Candidate(self._proxy, self._functions)
+        return ThreadCandidacy(self._proxy, self._cluster, self._functions)
 
-    def _work(self, loop: _Candidate[V]) -> None:
+    def _work(self, loop: ThreadCandidacy[V]) -> None:
         self._cluster.run(partial(loop.run, self._nominate(), loop.lead, loop.lost))
 
     def _nominate(self) -> Nomination[election.Term[V]]:

@@ -121,7 +121,5 @@ def share_keys(
 ) -> list[str]:
     """Implement `Membership.share()`, computing in the calling thread like `assign_keys`."""
     member = kept._async
-    was_listed = member.is_listed
-    names = kept._run(lambda: group.Group[V](member._resource)._names(**options))
-    shares = Assignment(names, keys).finish()
-    return shares.get(member.name, []) if was_listed and member.is_listed else []
+    shares = Assignment(kept._run(lambda: member._peers(**options)), keys).finish()
+    return shares.get(member.name, []) if member.is_listed else []

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 
+from anyio.lowlevel import checkpoint
+
 _UNINTERRUPTED_WEIGHTS = 1_000_000
 """Up to this many pairs of key and member, `assign` does not yield, so calls return in order."""
 _STEP_WEIGHTS = 8192
@@ -46,6 +48,13 @@ class Assignment:
         """Return the shares, computed without a pause."""
         for _ in self.steps():
             pass
+        return self.shares
+
+    async def finish_in_steps(self) -> dict[str, list[str]]:
+        """Return the shares. A large computation lets other tasks run between its steps."""
+        for _ in self.steps():
+            if self.is_large:
+                await checkpoint()
         return self.shares
 
 

@@ -83,9 +83,14 @@ class LeasedEntry(Generic[V]):
         """The entry's version after this object's last write, or 0 if it has none or has left."""
 
     @property
+    def is_written(self) -> bool:
+        """Whether this object has written the entry, and has not removed it."""
+        return self._version > 0
+
+    @property
     def is_listed(self) -> bool:
         """Whether this object has written the entry, and the lease cannot have expired."""
-        return self._version > 0 and self.lease.remaining() > 0
+        return self.is_written and self.lease.remaining() > 0
 
     async def join(self, data: Encoded, left: Deadline, sent: OutcomeTracker) -> None:
         """Create the entry, or replace its value if the lease already owns it."""

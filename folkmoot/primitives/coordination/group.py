@@ -10,11 +10,13 @@ Guarantees:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
-from anyio.lowlevel import checkpoint
+import anyio
 
+from folkmoot.client.background import Periodic
 from folkmoot.client.first_call import (
     checks_sizes,
     local_limit_noted,
@@ -25,16 +27,18 @@ from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.direct_marks import direct
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, WriteOptions
 from folkmoot.primitives.coordination._assignment import Assignment
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination._leased_entry import LeaseFollower
+from folkmoot.primitives.coordination.election import Term
 from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.coordination.ownership import Ownership
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
-from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.callbacks import Loop, Watchable
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
 from folkmoot.primitives.watching.watch import (
     Resync,
@@ -44,8 +48,12 @@ from folkmoot.primitives.watching.watch import (
 
 if TYPE_CHECKING:
     from folkmoot.client.client import ResourceHandle
+    from folkmoot.client.resource import Call
 
 V = TypeVar("V")
+
+_LISTED_POLL_S = 0.05
+"""How often `share()` checks that the member is still listed, while it waits for the cluster."""
 
 
 @lazy_attrs.frozen
@@ -62,16 +70,57 @@ class GroupMessage:
 class Membership(EphemeralEntry[V]):
     """A membership of a group, returned by `Group.join()`."""
 
+    def own(self, shards: Iterable[str], function: Callable[[str, Term[str]], object]) -> Ownership:
+        """Run a function for each shard of this member's share, as the shard's only owner.
+
+        Shards move between members as `Group.assign()` moves them. A new owner starts once the old
+        one's function has returned, or its session has ended. While the members' sets differ, a
+        shard that no share covers goes to one of the members that list it.
+
+        Each shard is an election named `GROUP/shards/SHARD`, whose terms belong to the session,
+        even if the member has a lease. The client needs the right `lock` on `GROUP/shards`.
+
+        Args:
+            shards: The names of all shards, up to 10,000. Every member passes the whole set.
+            function: Called with a shard and its `Term`, and may run for all of that term. When the
+                term ends, the function is cancelled.
+                If it returns, the member keeps the shard. If it raises, the error is logged, and it
+                starts again after a delay that doubles from 1 to 30 seconds.
+
+        Returns:
+            The ownership, not yet started. Use it in an `async with` block, or call `start()`.
+
+        Raises:
+            UsageError: The member has not joined, or has left.
+        """
+        return Ownership(self, shards, function)
+
     async def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
         """Return the keys that `Group.assign()` gives this member, or none if `is_listed` is false.
+
+        A call that is waiting for the cluster returns no keys once the member's session may have
+        ended. Two members can still get the same key, so use `own()` for exclusive work.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        was_listed = self.is_listed
-        shares = await Group[V](self._resource).assign(keys, **options)
-        return shares.get(self.name, []) if was_listed and self.is_listed else []
+        shares = await Assignment(await self._peers(**options), keys).finish_in_steps()
+        return shares.get(self.name, []) if self.is_listed else []
+
+    async def _peers(self, **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the names of all members, or none as soon as this one may not be listed."""
+        was_listed, reading = self.is_listed, anyio.CancelScope()
+
+        def check() -> None:
+            if not (was_listed and self.is_listed):
+                reading.cancel()
+
+        with reading, Periodic(self._resource.client, _LISTED_POLL_S, check):
+            names = await Group[V](self._resource)._names(**options)  # noqa: SLF001
+            if was_listed:
+                return names
+        return []
 
     async def send(self, value: Any, to: str = "", **options: Unpack[WriteOptions]) -> int:
         """Send a message from this member. See `Group.send()`.
@@ -104,6 +153,19 @@ class Membership(EphemeralEntry[V]):
             return Watch(self._resource, inbox, buffer=buffer)
         return _LeaseInbox(self._resource, inbox, LeaseFollower(self._leased.lease), buffer)
 
+    def _watch_members(self) -> Watch[MapChange[bytes]]:
+        return Group[bytes](self._resource, codec="bytes").watch(initial=True)
+
+    @cached_property
+    def _shardings(self) -> set[Loop]:
+        """The running loops of `own()`, which end with the membership."""
+        return set()
+
+    def _start_leaving(self) -> Call[Any] | None:
+        for sharding in self._shardings:
+            sharding.stop()
+        return super()._start_leaving()
+
 
 @refuses_with("async with group.join(value) as me:", and_async=True)
 class Group(Mapped[V], Watchable, Generic[V]):
@@ -130,12 +192,16 @@ class Group(Mapped[V], Watchable, Generic[V]):
         self._messages: Values[Any] = values_of(resource, None, "msgpack", f"{self!r}, message")
 
     def join(
-        self, value: V, *, name: str = "", timeout: Duration | None = 0, lease: Lease | None = None
+        self,
+        value: V,
+        *,
+        name: str = "",
+        timeout: Duration | None = OMITTED,
+        lease: Lease | None = None,
     ) -> Membership[V]:
         """Join the group for an `async with` block, or with `obtain()`.
 
-        A process that restarts under a fixed name should pass a `timeout` longer than the session
-        timeout, to wait for its old session to expire.
+        A process that restarts under a fixed name waits for its old session to expire.
 
         With `lease`, the rules of `Registry.register()` apply. Every client that reads `messages()`
         for the member receives its messages.
@@ -144,7 +210,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
             value: The value that other clients see for this member.
             name: The member's name. One is generated by default.
             timeout: Seconds to wait for an existing member with this name to leave or expire.
-                `None` means no limit.
+                The default is twice the session timeout. `None` means no limit.
             lease: Join for this lease instead of the session. The same lease and `name`, or the
                 same lease without a name, identify the same member in any process.
 
@@ -153,8 +219,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
 
         Raises:
             ConditionFailed: On entry, the name is still in use after `timeout`.
-            OperationTimeout: The request could not be sent within a nonzero `timeout`, or within
-                a second if that is longer.
+            OperationTimeout: The request could not be sent within an explicit, nonzero `timeout`,
+                or within a second if that is longer.
             OutcomeUnknown: The request was sent but not answered in that time. It is withdrawn,
                 except by `obtain()` with a lease.
         """
@@ -186,11 +252,7 @@ class Group(Mapped[V], Watchable, Generic[V]):
         Returns:
             The keys of each member, by member name.
         """
-        assignment = Assignment(await self._names(**options), keys)
-        for _ in assignment.steps():
-            if assignment.is_large:
-                await checkpoint()
-        return assignment.shares
+        return await Assignment(await self._names(**options), keys).finish_in_steps()
 
     async def _names(self, **options: Unpack[ReadOptions]) -> list[str]:
         return await self._map.keys(**options)

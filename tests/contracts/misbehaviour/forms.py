@@ -13,6 +13,9 @@ from tests.contracts.grants.runtimes import result
 PERIOD_S = 0.25
 CROWD = 100
 """This many waiters would use up a limiter for longer than any cell waits."""
+SHARD = "s"
+SHARD_SUFFIX = f"/shards/{SHARD}"
+"""With this ending, a cell's election is that of a group's only shard."""
 
 
 def resource_of(cluster, kind, name):
@@ -60,6 +63,19 @@ async def on_elected(app):
         await app.runtime.sleep(PERIOD_S)
 
     await app.runtime.within(app.resource.campaign(on_elected=app.runtime.function(lead)), app.stay)
+
+
+async def own(app):
+    async def serve(_, term):
+        await app.handle(term)
+        await result(term.release())
+        await app.runtime.sleep(PERIOD_S)
+
+    async def as_member(me):
+        await app.runtime.within(me.own([SHARD], app.runtime.function(serve)), app.stay)
+
+    group = app.cluster.group(app.name.removesuffix(SHARD_SUFFIX))
+    await app.runtime.within(group.join(None), as_member)
 
 
 async def on_deposed(app):
@@ -139,6 +155,7 @@ FORMS = {
     "on_message": partial(callback, "on_message"),
     "on_change": partial(callback, "on_change"),
     "on_elected": on_elected,
+    "own": own,
     "campaign.on_lost": on_deposed,
     "election.run": run,
     "semaphore": hold,

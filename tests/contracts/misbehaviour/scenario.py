@@ -19,7 +19,7 @@ from tests import ROOT
 from tests.contracts.grants.runtimes import Tasks
 from tests.contracts.misbehaviour import table
 from tests.contracts.misbehaviour.application import POLL_S, Application
-from tests.contracts.misbehaviour.forms import FORMS, PERIOD_S, RIVALS, resource_of
+from tests.contracts.misbehaviour.forms import FORMS, PERIOD_S, RIVALS, SHARD_SUFFIX, resource_of
 from tests.support.polling import until
 
 MANUAL = ROOT / "docs" / "guarantees.md"
@@ -30,6 +30,8 @@ class Scenario:
     def __init__(self, cell, world, journal, caplog):
         self.cell, self.world, self.journal, self.caplog = cell, world, journal, caplog
         self.expected, self.name = table.expected(cell), f"r{uuid4().hex}"
+        if cell.form == "own":
+            self.name += SHARD_SUFFIX
         self.has_values = cell.has(kind="queue cursor topic map")
         self.has_parties = cell.has(kind="barrier double_barrier")
         self.sent, self.findings, self.fate = [], "", None

@@ -11,7 +11,7 @@ KINDS = {
     "cursor": "cursor",
     "topic": "on_message http.events",
     "map": "on_change",
-    "election": "on_elected campaign.on_lost election.run cli.elect",
+    "election": "on_elected own campaign.on_lost election.run cli.elect",
     "semaphore": "semaphore grant.on_lost cli.semaphore",
     "lock": "cli.lock",
     "limiter": "limiter",
@@ -83,7 +83,7 @@ SPENT = "not repeated"
 GAP = "reported as a gap"
 
 _CALLBACKS = "on_message on_change"
-_CAMPAIGNS = "on_elected campaign.on_lost"
+_CAMPAIGNS = "on_elected own campaign.on_lost"
 _BACKGROUND = f"worker {_CALLBACKS} {_CAMPAIGNS}"
 _FAILS = "raises strays exits"
 _STOPS = f"{_FAILS} hangs cancelled killed swallows resists {CLEANUPS}"
