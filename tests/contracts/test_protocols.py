@@ -26,8 +26,8 @@ NO_BLOCK = "Barrier Election Group Latch Queue RateLimiter ReadWriteLock Registr
 HINTS = {
     folkmoot: {
         "__enter__ __exit__": f"{NO_BLOCK} {READERS} Callback Campaign DoubleBarrier Firing Grant "
-        "Guarded HandOver Lease Lock Locks MapView Semaphore SetView Task Term Transaction "
-        "ValueView Worker",
+        "Guarded HandOver Lease Lock Locks MapView Ownership Semaphore SetView Task Term "
+        "Transaction ValueView Worker",
         "__aenter__ __aexit__": NO_BLOCK,
     },
     folkmoot.sync: {"__enter__ __exit__": NO_BLOCK},

@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import anyio
 
@@ -32,9 +32,11 @@ from folkmoot.core.state.contract.signature import signature_of
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.coordination._assignment import Assignment
 from folkmoot.primitives.coordination._candidacy import Candidacy
-from folkmoot.primitives.coordination._ephemeral_entry import LOOK_S
+from folkmoot.primitives.coordination._ephemeral_entry import LOOK_S, EphemeralEntry
 from folkmoot.primitives.coordination.election import Election, Term, _awaiting
-from folkmoot.primitives.maps.map_watch import Changed, MapChange
+from folkmoot.primitives.maps.map import Map
+from folkmoot.primitives.maps.map_types import Changed
+from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.watching.callbacks import Loop, check_callback
 from folkmoot.primitives.watching.watch import Resync, Watch
 from folkmoot.runtime import real_time
@@ -42,8 +44,7 @@ from folkmoot.runtime.backend import IN_CALLBACK
 from folkmoot.runtime.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from folkmoot.client.client import ResourceHandle
-    from folkmoot.primitives.coordination.group import Membership
+    from folkmoot.client.client import Client, ResourceHandle
 
 SHARDS_MAX = 10_000
 _SETTLE_S = 0.5
@@ -64,7 +65,7 @@ def election_name(group: str, shard: str) -> str:
     return f"{roster_name(group)}/" + shard  # an enum member would format as its name
 
 
-def check_arguments(member: Membership[Any], function: Callable[..., object]) -> None:
+def check_arguments(member: EphemeralEntry[Any], function: Callable[..., object]) -> None:
     """Raise UsageError unless `member` is in its group, and `function` suits `own()`."""
     if member._has_left:
         raise UsageError(f"{member!r} has not joined, or has left: call own() in the join() block")
@@ -96,7 +97,7 @@ class ShardSet(NamedTuple):
                 f"group {group.name!r} was given over {SHARDS_MAX} shards: use fewer, larger ones"
             )
         for name in names:
-            if not isinstance(name, str) or not name:
+            if not isinstance(name, str) or not name:  # type: ignore[redundant-expr]
                 raise UsageError(f"shard {name!r:.80} is not a name: pass a non-empty string")
             check_name(election_name(group.name, name), group.client.limits.name_bytes_max)
         listing = "".join(f"{len(name)}:" + name for name in sorted(set(names)))
@@ -141,7 +142,7 @@ class Sharding(Loop):
     - `_adopted` is empty soon after all members have the same set.
     """
 
-    def __init__(self, member: Membership[Any], shards: ShardSet) -> None:
+    def __init__(self, member: EphemeralEntry[Any], shards: ShardSet) -> None:
         super().__init__(f"the ownership of shards by {member!r}")
         self.shards = shards
         self._member, self._group, self._client = member, member._resource, member._resource.client
@@ -195,14 +196,14 @@ class Sharding(Loop):
         self.calls.begin()
         self._new_campaign = new_campaign
         self._plan_due, self._survey_due = self._wakeups = [Wakeup(), Wakeup()]
-        self._member._shardings.add(self)
+        self._member._loops.add(self)
         try:
             async with anyio.create_task_group() as self._seat_tasks:
                 if not (self.is_closed or self._member._has_left):
                     await self._run_helpers()
         finally:
             self.stop()
-            self._member._shardings.discard(self)
+            self._member._loops.discard(self)
 
     async def _run_helpers(self) -> None:
         async with anyio.create_task_group() as tasks:
@@ -234,7 +235,7 @@ class Sharding(Loop):
             self.stop()
 
     async def _follow_members(self) -> None:
-        async with self._member._watch_members() as changes:
+        async with Map[bytes](self._group, codec="bytes").watch(initial=True) as changes:
             async for change in changes:
                 self._note(change)
 
@@ -362,4 +363,4 @@ class Sharding(Loop):
     def _election(self, shard: str | None) -> Election[str]:
         group = self._group.name
         name = roster_name(group) if shard is None else election_name(group, shard)
-        return Election(self._client.resource(name, "election"))
+        return Election(cast("Client", self._client).resource(name, "election"))

@@ -11,7 +11,6 @@ Guarantees:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 import anyio
@@ -38,7 +37,7 @@ from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
-from folkmoot.primitives.watching.callbacks import Loop, Watchable
+from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
 from folkmoot.primitives.watching.watch import (
     Resync,
@@ -48,7 +47,6 @@ from folkmoot.primitives.watching.watch import (
 
 if TYPE_CHECKING:
     from folkmoot.client.client import ResourceHandle
-    from folkmoot.client.resource import Call
 
 V = TypeVar("V")
 
@@ -152,19 +150,6 @@ class Membership(EphemeralEntry[V]):
         if self._leased is None:
             return Watch(self._resource, inbox, buffer=buffer)
         return _LeaseInbox(self._resource, inbox, LeaseFollower(self._leased.lease), buffer)
-
-    def _watch_members(self) -> Watch[MapChange[bytes]]:
-        return Group[bytes](self._resource, codec="bytes").watch(initial=True)
-
-    @cached_property
-    def _shardings(self) -> set[Loop]:
-        """The running loops of `own()`, which end with the membership."""
-        return set()
-
-    def _start_leaving(self) -> Call[Any] | None:
-        for sharding in self._shardings:
-            sharding.stop()
-        return super()._start_leaving()
 
 
 @refuses_with("async with group.join(value) as me:", and_async=True)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import anyio
 
@@ -20,6 +20,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.coordination._candidacy import warn_unstarted
+from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination._sharding import (
     Sharding,
     ShardSet,
@@ -29,9 +30,6 @@ from folkmoot.primitives.coordination._sharding import (
 from folkmoot.primitives.coordination.election import Term
 from folkmoot.primitives.grants.enclosing import EnclosingGrants
 from folkmoot.runtime import real_time
-
-if TYPE_CHECKING:
-    from folkmoot.primitives.coordination.group import Membership
 
 
 @refuses_with("async with me.own(shards, function) as ownership:")
@@ -47,7 +45,7 @@ class Ownership:
 
     def __init__(
         self,
-        member: Membership[Any],
+        member: EphemeralEntry[Any],
         shards: Iterable[str],
         function: Callable[[str, Term[str]], object],
     ) -> None:

@@ -149,17 +149,17 @@ def test_every_rule_applies_and_every_omitted_cell_is_counted():
     for selection, _ in table.RULES:
         assert any(cell.has(**selection) for cell in CELLS), selection
     counts = Counter(map(table.why_not, table.PRODUCT))
-    assert counts[None] == 586
+    assert counts[None] == 621
     assert [counts[why] for why in table.INAPPLICABLE] == [
-        47,
-        74,
+        50,
+        78,
         12,
         34,
-        120,
-        29,
-        41,
-        21,
-        35,
+        129,
+        32,
+        44,
+        22,
+        37,
         9,
         6,
         5,

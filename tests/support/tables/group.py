@@ -28,7 +28,7 @@ async def use(cluster: Any, other: Any) -> None:
             assert await mine.members() == {"one": {"cores": 8}, two.name: {}}
             assert [(await anext(changes)).key for _ in range(2)] == ["one", two.name]
             with pytest.raises(folkmoot.ConditionFailed, match="name 'one' is in use"):
-                async with its.join({}, name="one"):
+                async with its.join({}, name="one", timeout=0):
                     pytest.fail("entered")
             await one.update({"cores": 4})
             assert (await anext(changes)).value == {"cores": 4}

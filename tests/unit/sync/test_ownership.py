@@ -43,10 +43,12 @@ def test_shards_move_once_their_threads_have_returned(group):
     def work(shard, term):
         if not locks[shard].acquire(blocking=False):
             overlaps.append(shard)
-        group.cluster.map("m").set(shard, term.token, fence=term)
-        term.lost.wait()
-        threading.Event().wait(0.02)
-        locks[shard].release()
+        try:  # the write raises if the term ends first
+            group.cluster.map("m").set(shard, term.token, fence=term)
+            term.lost.wait()
+        finally:
+            threading.Event().wait(0.02)
+            locks[shard].release()
 
     with group.join(None, name="a") as a, a.own(SHARDS, work) as first:
         eventually(lambda: group.cluster.map("m").size() == len(SHARDS))

@@ -12,7 +12,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.config import StorageConfig
-from folkmoot.testing import Simulation, simulate
+from folkmoot.testing import Simulation, simulate, virtual_time
 
 pytestmark = pytest.mark.slow
 
@@ -47,15 +47,15 @@ def test_nothing_is_counted_twice_or_lost_whatever_happens() -> None:
 
 @pytest.mark.parametrize("servers", [1, 2, 3, 5])
 def test_losing_the_quorum_costs_a_session_and_then_passes(servers: int) -> None:
-    async def test(simulation: Simulation) -> None:
-        async with folkmoot.open() as cluster:
+    async def test() -> None:
+        async with Simulation(1, servers=servers) as simulation, folkmoot.open() as cluster:
             held = await cluster.lock("l").acquire()
             simulation.lose_quorum(8)
             await simulation.sleep(7)
             assert not held.held
             assert await cluster.counter("n").add(1, timeout=10) == 1
 
-    simulate(test, seed=1, servers=servers)
+    virtual_time.run(test)
 
 
 def test_a_pause_costs_the_lock_and_not_the_counting() -> None:

@@ -375,7 +375,7 @@ def test_a_worker_that_was_killed_has_its_name_again() -> None:
         simulation.start(worker, 0, name="first")
         await simulation.sleep(1)
         simulation.kill("first")
-        with pytest.raises(folkmoot.ConditionFailed, match="join\\(timeout=10\\) to wait"):
+        with pytest.raises(folkmoot.ConditionFailed, match=r"timeout=.* to wait for a crashed"):
             await simulation.start(worker, 0)
         assert 3 < await simulation.start(worker, 10) < 6
 
