@@ -110,6 +110,7 @@ from .primitives.coordination.group import GroupMessage as GroupMessage
 from .primitives.coordination.group import Membership as Membership
 from .primitives.coordination.latch import Latch as Latch
 from .primitives.coordination.latch import LatchChange as LatchChange
+from .primitives.coordination.ownership import Ownership as Ownership
 from .primitives.coordination.registry import Instance as Instance
 from .primitives.coordination.registry import Registration as Registration
 from .primitives.coordination.registry import Registry as Registry

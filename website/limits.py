@@ -9,7 +9,12 @@ from folkmoot.core.protocol import client_frames, lease_scope
 from folkmoot.core.state.applying import transactions
 from folkmoot.core.state.leases import table as lease_table
 from folkmoot.primitives.base import grant_machine, grant_queue, waiting_machine
-from folkmoot.primitives.coordination import barrier_machine, election_machine, latch_machine
+from folkmoot.primitives.coordination import (
+    _sharding,
+    barrier_machine,
+    election_machine,
+    latch_machine,
+)
 from folkmoot.primitives.data import counter_machine, id_generator_machine, list_machine
 from folkmoot.primitives.locking import _meters, lock_machine, permit_ledger, semaphore_machine
 from folkmoot.primitives.maps import counter_map_machine, map_history, map_machine
@@ -60,7 +65,10 @@ PRIMITIVES: dict[str, Rows] = {
         ),
         "`priority=`, positive or negative": election_machine.PRIORITY_MAX,
     },
-    "group": {"Members that belong to one session or lease": map_machine.OWNED_MAX},
+    "group": {
+        "Members that belong to one session or lease": map_machine.OWNED_MAX,
+        "Shards in one `own()`": _sharding.SHARDS_MAX,
+    },
     "id_generator": {
         "ID": counter_machine.INT_MAX,
         "IDs in one block": id_generator_machine.BLOCK_MAX,

@@ -59,7 +59,7 @@ ORDER: dict[str, dict[str, str]] = {
         "Settings": "configure",
     },
     "Membership": {
-        "On the result of `join()`": "share update send messages obtain leave",
+        "On the result of `join()`": "own share update send messages obtain leave",
     },
     "MultiMap": {
         "Read": f"get contains keys items size {_OBSERVE}",
