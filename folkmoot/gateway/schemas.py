@@ -3,10 +3,12 @@
 from typing import Annotated, Any, Literal, NotRequired
 
 from fastapi import Body, Header, Path, Query
-from pydantic import ConfigDict, Field, Strict, with_config
+from pydantic import BaseModel, ConfigDict, Field, Strict, with_config
 from typing_extensions import TypedDict
 
+from folkmoot.api.detached_grants import OMITTED
 from folkmoot.gateway.settings import WAIT_MAX_S
+from folkmoot.gateway.values import from_json
 
 DURATION_MAX_S = 10**9
 FENCE_PATTERN = r"^[0-9]{1,18}\.[0-9]{1,18}$"
@@ -75,7 +77,18 @@ class ProblemDocument(TypedDict):
     applied: Applied
     retry_after: NotRequired[float]
     operation: NotRequired[int]
+    cause: NotRequired[str]
     settings: NotRequired[EffectiveSettings]
+
+
+class WithResult(BaseModel, extra="forbid", strict=True):
+    """An item's `result`, which is stored if the item was added with `keep_result`."""
+
+    result: Any = None
+
+    def given_result(self) -> object:
+        """Return the result, or OMITTED if there is none. Null is a result."""
+        return from_json(self.result) if "result" in self.model_fields_set else OMITTED
 
 
 class Written(TypedDict):

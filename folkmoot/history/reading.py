@@ -27,7 +27,7 @@ _CLAIMS = (
 )
 _REQUEST_AT = {
     **dict.fromkeys((*_CLAIMS, "wait", "wait_for", "enter", "leave"), 0),
-    **dict.fromkeys(("enqueue", "folkmoot_enqueue"), 0),
+    **dict.fromkeys(("enqueue", "folkmoot_enqueue", "folkmoot_wait_for_job", "folkmoot_join"), 0),
     **dict.fromkeys(("consume", "resume"), 1),
 }
 """For each command that may wait, the position of the request number among its arguments. The event

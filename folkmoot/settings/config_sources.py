@@ -42,7 +42,7 @@ under [client].
 ENV_PREFIX = "FOLKMOOT_"
 ENV_OTHERS = frozenset(
     {"URL", "TEST_URL", "CONFIG", "HISTORY", "LEASE"}
-    | {"TOKEN", "LOCK", "ELECTION", "SEMAPHORE", "QUEUE", "VALUE", "ATTEMPT", "DUE"}
+    | {"TOKEN", "LOCK", "ELECTION", "SEMAPHORE", "QUEUE", "VALUE", "ATTEMPT", "RESULT", "DUE"}
 )
 """Variables of ours that are not settings: those that users set, and those that the command line
 gives to the programs that it runs.

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from folkmoot.api.cluster import Cluster
@@ -16,10 +18,12 @@ from folkmoot.cli.common.running import Signals
 from folkmoot.cli.common.values import Codec, TypedValues
 from folkmoot.cli.jobs.lock_and_elect import Run
 from folkmoot.client.session.retry import is_retried
-from folkmoot.core.errors import FolkmootError, TaskLost, TaskTimeout
+from folkmoot.core.errors import FolkmootError, TaskLost, TaskTimeout, TooLarge, UsageError
 from folkmoot.primitives.messaging.job_loop import JobLoop
 from folkmoot.primitives.messaging.queue import Queue, Task
+from folkmoot.primitives.messaging.task import not_stored
 from folkmoot.primitives.values.json_form import stored_to_form
+from folkmoot.runtime.system.disk import read_at_most
 
 
 class Choices(NamedTuple):
@@ -98,8 +102,10 @@ class CommandLoop(JobLoop[bytes]):
         if codec is None:
             codec = (await typed_values(self._cluster, "queue", name, (), None, None)).codec
         try:
-            variables = _variables(task, codec, self._options.tagged)
-            return await self._command({"FOLKMOOT_QUEUE": name, **variables})
+            variables = {"FOLKMOOT_QUEUE": name, **_variables(task, codec, self._options.tagged)}
+            if task.keeps_result:
+                return await self._run_for_result(task, codec, variables)
+            return await self._command(variables)
         except (TooLong, ValueError) as error:
             # ValueError means that the job's value cannot be decoded, or contains a NUL byte.
             self._options.notice(f"item {task.id} cannot be passed to the command: {error}")
@@ -107,6 +113,33 @@ class CommandLoop(JobLoop[bytes]):
         except NotExecutable:  # the job is not at fault, and every other job would fail too
             await task.put_back()
             raise
+
+    async def _run_for_result(
+        self, task: Task[bytes], codec: Codec, variables: dict[str, str]
+    ) -> int:
+        """Run the command with a file for the job's result, and take that if it succeeds."""
+        with tempfile.TemporaryDirectory(prefix="folkmoot-", ignore_cleanup_errors=True) as folder:
+            path = Path(folder, "result")
+            path.touch()  # noqa: ASYNC240 - an empty local file
+            if code := await self._command({**variables, "FOLKMOOT_RESULT": str(path)}):
+                return code
+            try:
+                task.set_result(self._encoded_result(path, codec))
+            except (OSError, UsageError) as error:
+                task._complete_with(not_stored(str(error)))  # noqa: SLF001 - as `set_result` does
+            return code
+
+    def _encoded_result(self, path: Path, codec: Codec) -> bytes:
+        limit = self.client.limits.value_bytes_max
+        with path.open("rb") as file:
+            if (data := read_at_most(file, limit)) is None:
+                raise TooLarge(f"FOLKMOOT_RESULT is larger than value_bytes_max, {limit} bytes")
+        values = TypedValues("the result", codec)
+        if self._options.tagged and data:
+            return values.encode_entry(data, "tagged")[0]
+        return (
+            data if codec == "bytes" else values.encode_entry(data.removesuffix(b"\n"), "text")[0]
+        )
 
 
 def _variables(task: Task[bytes], codec: Codec | None, is_tagged: bool = False) -> dict[str, str]:

@@ -127,7 +127,6 @@ GUESSES: dict[str, dict[str, str]] = {
         "peek": "await queue.next()",
         "qsize llen": "await queue.size()",
         "empty is_empty": "await queue.size() == 0  # jobs may still be running",
-        "join": "await queue.status()  # repeat until no job is ready, delayed or running",
         "remove delete": "await queue.discard(job)  # a job or its ID, not its value",
         "clear purge": "while jobs := await queue.next(1000) + await queue.delayed(1000):` and "
         "`for job in jobs:` and `await queue.discard(job)",

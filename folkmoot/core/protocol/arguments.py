@@ -23,7 +23,9 @@ RETENTION = frozenset(
 STORING_COMMANDS = {
     "counter": frozenset({"add", "set", "compare_and_set", "wait_for"}),
     "lock": frozenset({"acquire"}),
-    "queue": frozenset({"put", "folkmoot_put", "retry", "take", "folkmoot_take"}),
+    "queue": frozenset(
+        {"put", "folkmoot_put", "folkmoot_put_keeping", "retry", "take", "folkmoot_take"}
+    ),
     "semaphore": frozenset({"acquire", "drain"}),
 }
 """For each type whose limits a proxy can omit, the commands that store them.

@@ -19,6 +19,7 @@ from folkmoot.gateway.schemas import (
     GrantTtl,
     Validity,
     Value,
+    WithResult,
     Written,
 )
 from folkmoot.gateway.values import from_json
@@ -49,12 +50,12 @@ async def release_grant(call: Caller, id: GrantId) -> None:
 
 
 @router.post("/{id}/ack", status_code=204)
-async def acknowledge_item(call: Caller, id: GrantId) -> None:
-    """Remove a processed item from its queue.
+async def acknowledge_item(call: Caller, id: GrantId, body: WithResult | None = None) -> None:
+    """Remove a processed item from its queue, with its `result` if there is one.
 
     It is safe to repeat, and returns 410 if an earlier request was applied.
     """
-    await (await _task(call, id)).acknowledge()
+    await (await _task(call, id)).acknowledge((body or WithResult()).given_result())
 
 
 @router.post("/{id}/fail", status_code=204)

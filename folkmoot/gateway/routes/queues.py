@@ -3,11 +3,13 @@
 from functools import partial
 from typing import Annotated, Any
 
-from fastapi import Query
+from fastapi import Path, Query
 from typing_extensions import TypedDict
 
+import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.leases import Options, acquire
+from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
     Codec,
@@ -36,6 +38,11 @@ Expires = Annotated[
     float | None,
     Query(gt=0, le=DURATION_MAX_S, description="Seconds within which the item must be taken."),
 ]
+KeepResult = Annotated[
+    float | None,
+    Query(ge=0.001, le=DURATION_MAX_S, description="Seconds for which to keep the item's result."),
+]
+ItemId = Annotated[int, Path(ge=1, lt=1 << 63, description="The `item` of the queued item.")]
 
 
 class Queued(TypedDict):
@@ -50,6 +57,13 @@ class Claimed(Granted):
     item: int
     attempt: int
     value: Any
+    keeps_result: bool
+
+
+class ItemResult(TypedDict):
+    """The result with which a worker acknowledged an item."""
+
+    result: Any
 
 
 class QueueState(TypedDict):
@@ -80,6 +94,7 @@ async def put_item(
     key: str = "",
     unique: Unique = None,
     expires: Expires = None,
+    keep_result: KeepResult = None,
     fence: Fence = None,
     codec: Codec = None,
 ) -> Queued:
@@ -95,9 +110,30 @@ async def put_item(
         key=key,
         unique=unique,
         expires=expires,
+        keep_result=keep_result,
         fence=parse_fence(fence),
     )
     return {"item": item}
+
+
+@router.get("/{name}/items/{item}/result")
+async def get_result(
+    call: Caller, name: Name, item: ItemId, wait: Wait = 0, codec: Codec = None
+) -> ItemResult:
+    """Read the result of an item that was added with `keep_result`, optionally waiting for it.
+
+    When `wait` is over, the status is 409 `not_finished`. If there is no result to wait for, it is
+    410 `no_result`, and `cause` says why.
+    """
+    queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
+    try:
+        with call.client.waiters.hold(wait > 0), call.interruptible():
+            return {"result": call.to_json(await queue.result(item, timeout=wait))}
+    except folkmoot.OperationTimeout:
+        if call.cluster.state is not folkmoot.ConnectionState.CONNECTED:
+            raise
+        detail = f"item {item} has not finished (wait={wait:g}): retry, or pass a longer `wait`"
+        raise Problem(409, "not_finished", detail) from None
 
 
 @router.post("/{name}/take")
@@ -115,8 +151,15 @@ async def take_item(
     queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
     request = partial(queue.obtain, request_key=request_key)
     options = Options(wait, ttl, lease, keep_place, request_key, is_exclusive=False)
-    task, granted = await acquire(call, request, options, f"queue {name!r} has no item ready")
-    return {**granted, "item": task.id, "attempt": task.attempt, "value": call.to_json(task.value)}
+    refusal = f"queue {name!r} has no item ready"
+    task, granted = await acquire(call, request, options, refusal, codec=codec)
+    return {
+        **granted,
+        "item": task.id,
+        "attempt": task.attempt,
+        "value": call.to_json(task.value),
+        "keeps_result": task.keeps_result,
+    }
 
 
 @router.get("/{name}")

@@ -22,6 +22,7 @@ from folkmoot.gateway.schemas import (
     CodecName,
     Fence,
     Integer,
+    WithResult,
     parse_fence,
 )
 from folkmoot.gateway.settings import OPERATIONS_MAX
@@ -140,6 +141,7 @@ class QueuePut(_WithValue):
     key: str = ""
     unique: Annotated[str, Field(min_length=1)] | None = None
     expires: Annotated[float, Field(gt=0, le=DURATION_MAX_S)] | None = None
+    keep_result: Annotated[float, Field(ge=0.001, le=DURATION_MAX_S)] | None = None
 
 
 class LimiterAcquire(_Named):
@@ -154,7 +156,7 @@ class LimiterAcquire(_Named):
     count: int = 1
 
 
-class QueueAck(BaseModel, extra="forbid", strict=True):
+class QueueAck(WithResult):
     """Acknowledge an item, by the ID of its grant. The result is null."""
 
     op: Literal["queue.ack"]
@@ -197,7 +199,9 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
     """
     tasks = await _acknowledged_tasks(call, body)
     methods = [
-        tasks[one.id].acknowledgement() if isinstance(one, QueueAck) else await _method(call, one)
+        tasks[one.id].acknowledgement(one.given_result())
+        if isinstance(one, QueueAck)
+        else await _method(call, one)
         for one in body
     ]
     outcomes: list[folkmoot.Outcome[Any]] = []
@@ -259,7 +263,9 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
             return partial(cluster.rate_limiter(**limit).acquire_nowait, write.count)
         case QueuePut():
             put = cluster.queue(name, codec=codec).put
-            put = partial(put, unique=write.unique, expires=write.expires)
+            put = partial(
+                put, unique=write.unique, expires=write.expires, keep_result=write.keep_result
+            )
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)
 
 

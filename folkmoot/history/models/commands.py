@@ -36,7 +36,8 @@ COMMANDS = {
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
         *("revoke", "limit", *_SETTINGS, "folkmoot_take", "folkmoot_put"),
-        "folkmoot_pause",
+        *("folkmoot_pause", "folkmoot_put_keeping", "folkmoot_ack"),
+        *("folkmoot_wait_for_job", "folkmoot_join", "folkmoot_stop_waiting"),
     },
     "rate_limiter": {
         *("acquire", "enqueue", "withdraw", "refund", *_SETTINGS),

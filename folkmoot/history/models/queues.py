@@ -25,6 +25,7 @@ from folkmoot.history.models.part import (
 
 ABSENT, READY, DONE = "not put", "ready", "acknowledged"
 """The states of an item. While it is worked on, its state is the worker's token."""
+_PUTS_WITH_RULES = "folkmoot_put", "folkmoot_put_keeping"
 
 
 class Delivery(NamedTuple):
@@ -38,10 +39,10 @@ class Delivery(NamedTuple):
 
 def _delivery(take: Call) -> Delivery | None:
     if take.event:
-        token, item, _, value = take.event.output[1]  # an event leaves a long value out
+        token, item, _, value, *_ = take.event.output[1]  # an event leaves a long value out
         return Delivery(take.event, token, item, UNKNOWN if value is None else value)
     if take.is_answered and take.output[0]:
-        token, item, _, value = take.output
+        token, item, _, value, *_ = take.output
         return Delivery(take, token, item, value)
     return None
 
@@ -70,7 +71,7 @@ def queue(resource: Resource) -> Iterator[Part]:
     puts = {call.output: call for call in resource.effective("put") if call.is_answered}
     possible = {call.args[0] for call in resource.effective("put") if not call.is_answered}
     # `folkmoot_put` may return the ID of an earlier item, so its own value proves nothing.
-    possible |= {call.args[0] for call in resource.effective("folkmoot_put")}
+    possible |= {call.args[0] for call in resource.effective(*_PUTS_WITH_RULES)}
     items: dict[int, Part] = {}
     for number, put in puts.items():
         items[number] = Part(f"item {number}", [ABSENT], _describe)
@@ -84,16 +85,16 @@ def queue(resource: Resource) -> Iterator[Part]:
         item.add(session_end(call, ttl_end(call, call.arg(2))), _move, token, READY)
     for call, token, number, _ in repetitions:
         items[number].add(call, _move, token, token, rank=token + 1)
-    for call in resource.effective("folkmoot_put"):
+    for call in resource.effective(*_PUTS_WITH_RULES):
         if call.is_answered and call.output in items:
             items[call.output].add(call, _move, READY, READY)
     by_token = {one.token: one for one in deliveries}
     by_request: defaultdict[tuple[Session, int], list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
         by_request[delivery.call.session, delivery.call.args[0]].append(delivery)
-    for call in resource.effective("ack", "nack", FENCED):
+    for call in resource.effective("ack", "folkmoot_ack", "nack", FENCED):
         if one := by_token.get(call.args[0]):
-            after = {"ack": DONE, "nack": READY, FENCED: one.token}[call.name]
+            after = {"nack": READY, FENCED: one.token}.get(call.name, DONE)
             items[one.item].add(call, _move, one.token, after)
     for call in resource.effective("withdraw"):
         for one in by_request[call.session, call.args[0]] if call.output else ():
@@ -177,7 +178,7 @@ def _order(resource: Resource) -> Part:
     }
     # A pause, or an item that is about to be deleted as expired, holds up the ready items.
     may_be_held_up = resource.effective("folkmoot_pause") or any(
-        call.args[5] for call in resource.effective("folkmoot_put")
+        call.args[5] for call in resource.effective(*_PUTS_WITH_RULES)
     )
     for call in resource.effective("take", "folkmoot_take"):
         request, one = call.args[0], _delivery(call)

@@ -159,6 +159,8 @@ class Waiting(Proxy):
 
     _abandon: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
     """The command that is sent when a wait is cancelled or fails, even if it has completed."""
+    _withdraw: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
+    """The command that is sent after a timeout. It returns whether the request was waiting."""
 
     async def _wait(
         self,
@@ -190,8 +192,9 @@ class Waiting(Proxy):
         left = Deadline(timeout)
         retry = Retry(self._client, left, is_established=False)
         sent = OutcomeTracker(outcomes.ARRIVAL if again is None else outcomes.READ_ONLY)
+        endings = type(self)._abandon, type(self)._withdraw  # noqa: SLF001 - its own
         while True:
-            request = Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
+            request = Wait(self._resource, repr(self), *endings)
             try:
                 answer = await request.run(operation, args, left, sent)
             except FolkmootError as error:

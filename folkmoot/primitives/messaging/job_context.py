@@ -16,7 +16,9 @@ from folkmoot.primitives.grants.guarded_grant import G, call_with, claim_of
 
 
 @types.coroutine
-def call_as_job(function: Callable[[G], Awaitable[object]], grant: G) -> Generator[Any, Any, None]:
+def call_as_job(
+    function: Callable[[G], Awaitable[object]], grant: G
+) -> Generator[Any, Any, object]:
     """Await `function(grant)` in the running task, but take each step in a fresh context."""
     context, coroutine = call_hook.current.job_context(), call_with(function, grant)
     step: Callable[[Any], Any] = coroutine.send
@@ -25,8 +27,8 @@ def call_as_job(function: Callable[[G], Awaitable[object]], grant: G) -> Generat
         while True:
             try:
                 request = context.run(step, value)
-            except StopIteration:
-                return
+            except StopIteration as end:
+                return end.value
             finally:
                 value = None  # an exception would form a cycle with this frame
             try:

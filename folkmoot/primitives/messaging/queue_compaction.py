@@ -7,7 +7,7 @@ its expiry as ordinal 2 (see `Context.retain`). The entry that last requeued the
 attempt count, its position and any new delay. That entry does not own the value, because a few
 bytes of log would then make compaction copy the value again. The entry that last postponed the
 expiry owns its new time. `remainder` stores all later changes: the job's worker, further
-deliveries, and whether the job is dead.
+deliveries, and whether the job is dead. `_kept_results.py` describes how results are stored.
 """
 
 from __future__ import annotations
@@ -20,15 +20,17 @@ from folkmoot.core.protocol.codec import pack_checked, unpack
 from folkmoot.core.state.machine import (
     RestoreContext,
 )
+from folkmoot.primitives.messaging._kept_results import FINISHED
 from folkmoot.primitives.messaging._queue_order import Item
 from folkmoot.primitives.messaging.queue_jobs import (
     DEAD_MAX,
     EXPIRY,
     EXTENDED,
+    RESULT_ORDINAL,
     RETURNED,
     Ttl,
 )
-from folkmoot.primitives.messaging.queue_queries import QueueQueries
+from folkmoot.primitives.messaging.queue_waits import QueueWaits
 
 _DEFAULTS = (b"", 0, 0, "", 0, 0, 0)
 """Defaults for the arguments of a retained `put`: value, priority, delay, key, order, ID, attempts.
@@ -40,13 +42,14 @@ _fields = attrgetter(
 )
 
 
-class QueueCompaction(QueueQueries):
+class QueueCompaction(QueueWaits):
     """The hooks for snapshots and compaction that `QueueMachine` inherits."""
 
     def snapshot(self) -> Any:
-        """Return the whole state: the jobs in ID order, followed by the result of `remainder`."""
+        """Return the whole state: the jobs in ID order, `remainder`, and any kept results."""
         items = sorted(self._items.values(), key=attrgetter("id"))
-        return [[_row(item) for item in items], self.remainder()]
+        state = [[_row(item) for item in items], self.remainder()]
+        return [*state, self._kept_results.snapshot()] if self._kept_results.by_job else state
 
     def remainder(self) -> Any:
         """Return the state that cannot be rebuilt from the log entries that compaction retains.
@@ -70,6 +73,10 @@ class QueueCompaction(QueueQueries):
         controls: dict[str, object] = {"paused": self._is_paused, "expired": self._expired}
         if earlier := self._earlier.snapshot(self._running_jobs()):
             controls["attempts"] = earlier
+        if deleted := self._kept_results.remainder():
+            controls["deleted"] = deleted
+        if self._job_waits:
+            controls["job_waits"] = self._job_waits.rows()
         if any(controls.values()):
             state.append(controls)
         return self.folkmoot_wrap(state)
@@ -100,6 +107,9 @@ class QueueCompaction(QueueQueries):
             controls = unheard.pop()
             self._is_paused, self._expired = controls["paused"], controls["expired"]
             self._earlier.restore(*controls.get("attempts", ([], [])))
+            self._kept_results.restore_remainder(controls.get("deleted", b""))
+            for row in controls.get("job_waits", ()):
+                self._job_waits.add(*row)
         if unheard and type(unheard[-1]) is list:
             self._dropped, *times = unheard.pop()
             starts = zip(delivered, times, strict=True)
@@ -120,16 +130,41 @@ class QueueCompaction(QueueQueries):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
+        """Restore what an entry still owns of a job and of its result."""
+        results = self._kept_results
+        if name == FINISHED:
+            job, keep_ms, cause, data, reason = args
+            results.restore_finished(context, job, keep_ms, (cause, data, reason))
+        elif name == EXTENDED:
+            if 0 in ordinals:
+                item = self._items[args[0]]
+                item.extended = context.index
+                self._restore_expiry(context, item, args[1])
+            if 1 in ordinals:
+                results.restore_reserved(context, args[0], args[2], 1)
+        elif name == "folkmoot_put_keeping":
+            if 0 in ordinals:
+                self._restore_job(context, "folkmoot_put", args[:-1], ordinals)
+            if RESULT_ORDINAL in ordinals:
+                results.restore_reserved(context, context.index, args[-1], RESULT_ORDINAL)
+        else:
+            self._restore_job(context, name, args, ordinals)
+
+    @classmethod
+    def trim(cls, name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[Any]]:
+        """Remove a deleted job's value and keys from a put that still owns its outcome."""
+        if name == "folkmoot_put_keeping" and 0 not in ordinals:
+            return name, [b"", 0, 0, "", "", 0, args[-1]]
+        return name, args
+
+    def _restore_job(
+        self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
+    ) -> None:
         """Restore a job from its `put` entry, or update it from the entry that last requeued it.
 
         `ordinals` lists the parts of the entry that are still needed. 0 stands for the job, 1 for
         a delay that had not yet ended, and 2 for an expiry that still applies.
         """
-        if name == EXTENDED:
-            item = self._items[args[0]]
-            item.extended = context.index
-            self._restore_expiry(context, item, args[1])
-            return
         if name == RETURNED:
             number, order, tries, delay_ms = args
             item = self._items[number]

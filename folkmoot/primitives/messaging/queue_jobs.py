@@ -31,6 +31,13 @@ from folkmoot.primitives.base.setting_table import Setting, SettingTable
 from folkmoot.primitives.base.settings_machine import ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._earlier_attempts import EarlierAttempts
+from folkmoot.primitives.messaging._kept_results import (
+    ALL_JOBS,
+    NOT_KEPT,
+    JobWaits,
+    KeptResults,
+    Outcome,
+)
 from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
 
 SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
@@ -53,13 +60,14 @@ SETTINGS = SettingTable(
 DELIVERED_MAX = 10_000
 """Maximum number of jobs that one queue can have in progress at once."""
 INLINE_BYTES_MAX = 2048
-"""The largest value that a grant event includes. The client fetches larger ones with a query."""
+"""The largest value or result that an event includes. The client fetches larger ones."""
 INLINE_COUNT_MAX = 256
-"""Grant events omit the value if their session holds more jobs than this.
+"""Events omit the value or result if their session holds, or waits for, more jobs than this.
 
 Otherwise the session could exceed its limit on unacknowledged events, which would end it.
 """
-Delivery = tuple[int, int, int, bytes]
+Delivery = tuple[int, int, int, bytes] | tuple[int, int, int, bytes, bool]
+"""The token, the job's ID, the attempt and the value, followed by True if the result is kept."""
 EXPIRY = "expiry "
 """Precedes a job's ID in the key of the deadline at which it expires."""
 RETURNED = "returned"
@@ -68,10 +76,13 @@ RETURNED = "returned"
 Its arguments are the job's ID, its order, its attempts so far, and the delay.
 """
 EXTENDED = "extended"
-"""The name under which compaction keeps a duplicate `folkmoot_put` that postponed a job's expiry.
+"""The name under which compaction keeps a duplicate put that changed the waiting job.
 
-Its arguments are the job's ID and the time until the expiry.
+Its arguments are the job's ID, the time until the postponed expiry (ordinal 0) and, if the
+duplicate raised it, the time for which the result is kept (ordinal 1).
 """
+RESULT_ORDINAL = 3
+"""The item of a put's entry that owns the reservation of the job's result."""
 EXTENSION_LEVEL = 10
 """From this feature level, a duplicate keeps the later of the two expiries."""
 
@@ -91,6 +102,7 @@ class QueueJobs(ConfigurableMachine):
 
     - No request waits while `_deliverable` has a job, unless DELIVERED_MAX jobs are in progress.
     - A job has an expiry deadline if it has an `expires_at` and is not running.
+    - No request waits for a job that has ended, or, outside a transaction, for a drained queue.
     - `_delivered` maps each delivery's token to `(session, request, job ID)`. `_takers` is its
       inverse, and maps the session and request to the token.
     """
@@ -139,6 +151,8 @@ class QueueJobs(ConfigurableMachine):
         """The waiting requests, each with its TTL in ms, or 0 for none."""
         self._ttls: dict[int, Ttl] = {}
         """The TTL of each running job that has one, by job ID."""
+        self._kept_results = KeptResults()
+        self._job_waits = JobWaits()
         self._absent: set[int] = set()
         """IDs of the jobs that were running in the restored snapshot. Used by `restore_item`."""
         self._left_out = 0
@@ -188,17 +202,21 @@ class QueueJobs(ConfigurableMachine):
         item = self._items[first]
         return None if 0 < item.expires_at <= context.time else item
 
-    def _add(self, context: Context, item: Item, delay_ms: int) -> None:
+    def _add(self, context: Context, item: Item, delay_ms: int, keep_ms: int = 0) -> None:
         """Make a new or requeued job available for delivery, at once or after `delay_ms`.
 
         This also marks the current log entry as one that compaction must retain.
         """
         item.due = context.time + delay_ms
-        context.retain(3 if item.expires_at else 2 if delay_ms else 1)
+        context.retain(4 if keep_ms else 3 if item.expires_at else 2 if delay_ms else 1)
+        if keep_ms:
+            self._kept_results.reserve(context, item.id, keep_ms, RESULT_ORDINAL)
+            if not item.expires_at:
+                context.supersede(item.entry, 2)
         if delay_ms:
             self._start_delay(context, item)
         else:
-            if item.expires_at:
+            if item.expires_at or keep_ms:
                 context.supersede(item.entry, 1)
             self._order.free(item)
 
@@ -255,6 +273,11 @@ class QueueJobs(ConfigurableMachine):
             self._ttls[item.id] = Ttl(session, context.time + ttl_ms)
             context.set_deadline(str(item.id), context.time + ttl_ms)
         self._count(item, 1)
+        return self._delivery_of(token, item)
+
+    def _delivery_of(self, token: int, item: Item) -> Delivery:
+        if item.id in self._kept_results.by_job:
+            return token, item.id, item.tries, item.value, True
         return token, item.id, item.tries, item.value
 
     def _count(self, item: Item, by: int) -> None:
@@ -262,7 +285,13 @@ class QueueJobs(ConfigurableMachine):
         self._tried[item.id] = item.tries
 
     def _serve(self, context: Context) -> None:
-        """Deliver ready jobs to waiting requests, oldest request first."""
+        """Deliver ready jobs to waiting requests, oldest request first.
+
+        If no job remains, answer the joins. They see only the end of a transaction, which can
+        acknowledge the last job and add its successor.
+        """
+        if self._job_waits.all and self._is_drained and context.index >= context.folkmoot_until:
+            self._answer_job_waits(context, ALL_JOBS)
         while (
             self._waits
             and len(self._delivered) < DELIVERED_MAX
@@ -275,12 +304,55 @@ class QueueJobs(ConfigurableMachine):
                 continue
             self._waits.remove(session, request)
             found = self._deliver(context, session, request, job, ttl_ms)
-            token, item, tries, value = found
+            token = found[0]
             if context.is_overdue(session):
                 self._unheard.add(token)
             are_few = len(self._takers[session]) <= INLINE_COUNT_MAX
-            note = token, item, tries, value if are_few and len(value) <= INLINE_BYTES_MAX else None
+            is_inline = are_few and len(job.value) <= INLINE_BYTES_MAX
+            note = found if is_inline else (*found[:3], None, *found[4:])
             tell_of_grant(context, session, request, token, note)
+
+    @property
+    def _is_drained(self) -> bool:
+        return len(self._items) == len(self._dead)
+
+    def _job_outcome(self, job: int) -> Outcome | None:
+        """Return how a job ended, or None if its result is still to come."""
+        if job in self._dead:
+            return "dead", None, self._dead[job]
+        kept = self._kept_results.by_job.get(job)
+        return NOT_KEPT if kept is None else kept.outcome
+
+    def _inlined(self, session: int, outcome: Outcome) -> Outcome:
+        """Return an outcome for a session's wait, without a result that the client must fetch."""
+        cause, data, reason = outcome
+        are_few = self._job_waits.count(session) <= INLINE_COUNT_MAX
+        return cause, data if are_few and len(data or b"") <= INLINE_BYTES_MAX else None, reason
+
+    def _answer_job_waits(self, context: Context, job: int) -> None:
+        """Answer the requests that wait for a job that has just ended, or for ALL_JOBS."""
+        if requests := [*self._job_waits.by_job.get(job, ())]:
+            context.worked(len(requests))
+            outcome = None if job == ALL_JOBS else self._job_outcome(job)
+            for session, request in requests:
+                answer = outcome and self._inlined(session, outcome)
+                self._job_waits.remove(session, request)
+                context.publish(session, "done", [request, answer], keep=True)
+
+    def _acknowledge(self, context: Context, token: int, outcome: Outcome) -> None:
+        """Delete the job that the caller holds under `token`, and keep the outcome if asked to."""
+        item = self._returned(context, token)
+        self._drop(context, item)
+        if item.id in self._kept_results.by_job:
+            self._kept_results.finish(context, item.id, outcome)
+            self._answer_job_waits(context, item.id)
+        self._serve(context)
+
+    def _note_deletion(self, context: Context, item: Item, cause: str) -> None:
+        """Tell the readers of a job's result why it was deleted without an acknowledgement."""
+        if item.id in self._kept_results.by_job:
+            self._kept_results.note_deletion(context, item.id, cause)
+            self._answer_job_waits(context, item.id)
 
     def _returned(self, context: Context, token: int) -> Item:
         """End the caller's delivery under `token` and return the job, or raise NotHeld."""
@@ -316,16 +388,34 @@ class QueueJobs(ConfigurableMachine):
             _supersede_expiry(context, item)
             item.expires_at = item.extended = 0
 
+    def _merge_duplicate(self, context: Context, item: Item, expires_ms: int, keep_ms: int) -> None:
+        """Give a waiting job the later of two expiries, and the longer of two `keep_ms`."""
+        if keep_ms and item.id not in self._kept_results.by_job:
+            self._kept_results.check_room(self._size)
+        context.accept()
+        if not expires_ms:
+            self._end_expiry(context, item)
+        is_later = 0 < item.expires_at < context.time + expires_ms
+        if postpones := is_later and context.folkmoot_level >= EXTENSION_LEVEL:
+            self._extend_expiry(context, item, expires_ms)
+        if keep_ms > self._kept_results.keep_ms(item.id):
+            context.retain(2)
+            context.restate(EXTENDED, item.id, expires_ms, keep_ms)
+            self._kept_results.reserve(context, item.id, keep_ms, 1)
+            if not postpones:
+                context.supersede(context.index)
+        elif postpones:
+            context.retain()
+            context.restate(EXTENDED, item.id, expires_ms)
+
     def _extend_expiry(self, context: Context, item: Item, expires_ms: int) -> None:
-        """Postpone a waiting job's expiry, and record that in the current log entry."""
+        """Postpone a waiting job's expiry. The caller must retain the current log entry."""
         _supersede_expiry(context, item)
         item.extended, item.expires_at = context.index, context.time + expires_ms
         context.set_deadline(f"{EXPIRY}{item.id}", item.expires_at)
-        context.retain()
-        context.restate(EXTENDED, item.id, expires_ms)
 
     def _expire(self, context: Context, item: Item) -> None:
-        self._remove(context, item)
+        self._remove(context, item, "expired")
         self._expired += 1
         context.worked(10)
         context.note("discarded", 0, why=f"item {item.id}, which expired before it started")
@@ -376,7 +466,7 @@ class QueueJobs(ConfigurableMachine):
         item = self._items.get(number)
         return item is not None and (item.is_free or item.is_delayed or number in self._dead)
 
-    def _remove(self, context: Context, item: Item) -> None:
+    def _remove(self, context: Context, item: Item, cause: str) -> None:
         """Delete a job that is ready, delayed or dead-lettered."""
         if item.is_delayed:
             self._end_delay(item)
@@ -388,6 +478,7 @@ class QueueJobs(ConfigurableMachine):
             self._forget(context, item)
         else:
             self._drop(context, item)
+        self._note_deletion(context, item, cause)
 
     def _drop(self, context: Context, item: Item) -> None:
         """Delete a job, and unblock the next job with its key.
@@ -413,6 +504,7 @@ class QueueJobs(ConfigurableMachine):
         """Dead-letter a job whose delivery has ended, and unblock the next job with its key."""
         _note_failure(context, "dead-lettered", worker, item, reason)
         self._dead[item.id] = reason
+        self._answer_job_waits(context, item.id)
         self._order.leave(item)
         self._end_expiry(context, item)
         if self._keeps_dead(context):
@@ -425,6 +517,7 @@ class QueueJobs(ConfigurableMachine):
     def _drop_oldest_dead(self, context: Context) -> None:
         oldest = self._items[next(iter(self._dead))]
         self._forget(context, oldest)
+        self._note_deletion(context, oldest, "dropped")
         why = f"item {oldest.id}, the oldest of {len(self._dead)} dead letters"
         context.note("discarded", 0, why=why)
         context.note(DROPPED, 0)

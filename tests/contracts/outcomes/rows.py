@@ -624,6 +624,30 @@ row(
     rival_job,
 )
 row("Queue.put(unique=)", lambda w: jobs(w.mine).put(1, unique="u", expires=9999, **w.timed), ready)
+row("Queue.put(keep_result=)", lambda w: jobs(w.mine).put(1, keep_result=9999, **w.timed), ready)
+
+
+async def own_job_with_result(w):
+    w.job = await jobs(w.other).put("job", keep_result=9999)
+    task = await jobs(w.mine).obtain(**w.leased)
+    task.set_result("done")
+    return task
+
+
+async def has_result(w):
+    if not await finished(w):
+        return False
+    assert await jobs(w.other).result(w.job, timeout=0) == "done"
+    return True
+
+
+row(
+    "Task.release with a result",
+    lambda w: w.subject.release(),
+    has_result,
+    own_job_with_result,
+    leases=BOTH,
+)
 
 
 def pause_rows(owner, proxy_of, state_of):

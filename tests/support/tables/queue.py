@@ -17,10 +17,16 @@ def operations(random: Random, number: int) -> list[Operation]:
     request, value = random.randrange(1, 9), random.choice([b"x", b"y", b"long" * 20])
     delay, key = random.choice([0, 0, 3, 9]), random.choice(["", "", "k", "l"])
     unique = random.choice(["", "u", "v"])
+    keeping = random.choice([0, 2, 30]), random.choice([0, 4, 15, 60])
     settings = {random.choice(["size", "attempts", "dead_letters"]): random.choice([2, 6])}
     return [
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("folkmoot_put", [value, 0, delay, key, unique, random.choice([0, 2, 30])])] * 3,
+        *[("folkmoot_put_keeping", [value, 0, delay, key, unique, *keeping])] * 4,
+        *[("folkmoot_ack", [number, value, random.choice(["", "", "why"])])] * 2,
+        *[("folkmoot_wait_for_job", [request, number])] * 2,
+        ("folkmoot_join", [request]),
+        ("folkmoot_stop_waiting", [request]),
         ("folkmoot_pause", [random.random() < 0.25]),
         *[("take", [request])] * 4,
         ("take", [request, False]),
@@ -89,6 +95,20 @@ async def use(cluster: Any, other: Any) -> None:
         assert await mine.get(timeout=30) == "later"
     assert await mine.size() == 0
 
+    async def answer() -> None:
+        async with mine.take() as task:
+            task.set_result([task.value])
+
+    asked = await its.put("question", keep_result=600)
+    with pytest.raises(folkmoot.OperationTimeout):
+        await its.result(asked, timeout=0.05)
+    with pytest.raises(folkmoot.OperationTimeout):
+        await its.join(timeout=0.05)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(answer)
+        assert await its.result(asked, timeout=30) == ["question"]
+    await its.join(timeout=30)
+
 
 async def wait(cluster: Any) -> None:
     await cluster.queue("w").get()
@@ -101,6 +121,10 @@ TABLE = Table(
         "take",
         "folkmoot_take",
         "ack",
+        "folkmoot_ack",
+        "folkmoot_wait_for_job",
+        "folkmoot_join",
+        "folkmoot_stop_waiting",
         "nack",
         "withdraw",
         "discard",
@@ -113,12 +137,16 @@ TABLE = Table(
         ("folkmoot_reset_settings", []),
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
         ("discard_dead", [1]),
+        ("folkmoot_ack", [1, b"", ""]),
+        ("folkmoot_wait_for_job", [1, 1]),
+        ("folkmoot_join", [1]),
+        ("folkmoot_stop_waiting", [1]),
         ("revoke", [1, "fail"]),
         ("folkmoot_pause", [False]),
         ("take", [0]),
         ("folkmoot_take", [0, False, 9]),
     ],
-    acts={"put", "folkmoot_put", "limit"},
+    acts={"put", "folkmoot_put", "folkmoot_put_keeping", "limit"},
     configs=[{"attempts": 2, "size": 5}, {}],
     use=use,
     wait=wait,

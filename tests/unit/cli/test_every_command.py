@@ -60,7 +60,7 @@ OPENS_A_SESSION = [
     *("lease create --ttl 5", "lease list", "lease ls", "lease renew lease-id"),
     *("lease revoke 1", "lock l true", "locks", "ls", "pub t a", "queue cancel q 1"),
     *("queue dead q", "queue delayed q", "queue next q", "queue put q a"),
-    *("limiter take r rate=1", "queue pause q", "queue resume q"),
+    *("limiter take r rate=1", "queue pause q", "queue result q 1", "queue resume q"),
     *("schedule pause s", "schedule resume s", "schedule run s", "schedule status s"),
     *("queue revoke q 1 --fail", "queue running q", "queue status q", "queue work q -- true"),
     *("registry r", "resource delete m", "resource list", "semaphore s --permits 1 true"),
