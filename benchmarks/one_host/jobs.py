@@ -3,15 +3,20 @@
 Each turn fills a queue, and then times the worker from the start of its first job to that of its
 last. Redis syncs every write. The stream's consumer reads and acknowledges one job at a time,
 without pipelining. RQ uses `SimpleWorker`, which does not fork. TMPDIR selects the disk.
+
+In the second row, a caller adds one job at a time and waits for its result. The worker is another
+process, and RQ's caller blocks on the result's stream, without polling.
 """
 
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import metadata
 from typing import Any
@@ -23,6 +28,8 @@ from benchmarks.one_host.rounds import missing, version
 
 Turn = Callable[[int], None]
 """Adds so many jobs, and runs them."""
+
+KEEP_S, WAIT_S = 60, 30
 
 _starts: list[float] = []
 
@@ -50,17 +57,59 @@ def with_stream(store: Any, count: int) -> None:
             raise RuntimeError(f"Redis did not deliver job {number}")
 
 
-def with_rq(store: Any, count: int) -> None:
+def work_with_rq(store: Any, name: str, *, burst: bool) -> None:
     import rq
 
     class Worker(rq.SimpleWorker):
         def subscribe(self) -> None:
             """Start no thread for remote commands, because stopping it can take a minute."""
 
+    Worker([name], connection=store).work(burst=burst, logging_level="WARNING")
+
+
+def with_rq(store: Any, count: int) -> None:
+    import rq
+
     queue = rq.Queue(connection=store)
     for number in range(count):
         queue.enqueue(f"{__name__}.job", number, result_ttl=0)
-    Worker([queue], connection=store).work(burst=True, logging_level="WARNING")
+    work_with_rq(store, queue.name, burst=True)
+
+
+def serve_folkmoot(folder: str) -> None:
+    with folkmoot.sync.open(f"shared://{folder}/data") as cluster:
+        cluster.queue("calls", int).worker(lambda task: -task.value).wait()
+
+
+def serve_rq(folder: str) -> None:
+    work_with_rq(redis_server.connect(folder, SYNCED), "calls", burst=False)
+
+
+@contextmanager
+def worker_process(serve: Callable[[str], None], folder: str) -> Iterator[None]:
+    process = multiprocessing.get_context("spawn").Process(target=serve, args=(folder,))
+    process.start()
+    try:
+        yield
+    finally:
+        process.kill()
+        process.join()
+
+
+def call_folkmoot(queue: folkmoot.sync.Queue[int], number: int) -> object:
+    return queue.result(queue.put(number, keep_result=KEEP_S), timeout=WAIT_S)
+
+
+def call_rq(queue: Any, number: int) -> object:
+    sent = queue.enqueue("operator.neg", number, result_ttl=KEEP_S)
+    return sent.latest_result(timeout=WAIT_S).return_value
+
+
+def round_trips(call: Callable[[int], object], count: int) -> None:
+    for number in range(count):
+        if (result := call(number)) != -number:
+            raise RuntimeError(f"job {number} returned {result!r}")
+        job(result)
 
 
 def rate(turn: Turn, count: int) -> float:
@@ -71,7 +120,7 @@ def rate(turn: Turn, count: int) -> float:
     return (count - 1) / (_starts[-1] - _starts[0])
 
 
-def compare(turns: dict[str, Turn], count: int, repeats: int) -> None:
+def compare(title: str, turns: dict[str, Turn], count: int, repeats: int) -> None:
     rates: dict[str, list[float]] = {name: [] for name in turns}
     for turn in turns.values():
         rate(turn, count)  # the warm-up
@@ -79,7 +128,7 @@ def compare(turns: dict[str, Turn], count: int, repeats: int) -> None:
         for name in reversed(turns) if repeat % 2 else turns:
             rates[name].append(rate(turns[name], count))
     ours = rates.pop("Folkmoot")
-    print(report.PEERS_HEADER, report.peer_lines("Jobs per second", ours, rates), sep="\n")
+    print(report.peer_lines(title, ours, rates))
 
 
 def main() -> None:
@@ -95,14 +144,27 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="folkmoot-bench-") as folder,
         redis_server.running(folder, SYNCED) as store,
         folkmoot.sync.open(f"shared://{folder}/data") as cluster,
+        ExitStack() as workers,
     ):
         turns: dict[str, Turn] = {"Folkmoot": partial(with_folkmoot, cluster)}
         turns[f"Redis streams, {version('redis')}"] = partial(with_stream, store)
+        calls: dict[str, Callable[[int], object]] = {}
         if reason := missing("rq"):
-            print(f"skipping RQ: {reason}", file=sys.stderr)
+            print(f"skipping RQ, and the jobs with results: {reason}", file=sys.stderr)
         else:
-            turns[f"RQ {metadata.version('rq')}"] = partial(with_rq, store)
-        compare(turns, arguments.jobs, arguments.repeats)
+            import rq
+
+            name = f"RQ {metadata.version('rq')}"
+            turns[name] = partial(with_rq, store)
+            calls["Folkmoot"] = partial(call_folkmoot, cluster.queue("calls", int))
+            calls[name] = partial(call_rq, rq.Queue("calls", connection=store))
+        print(report.PEERS_HEADER)
+        compare("Jobs per second", turns, arguments.jobs, arguments.repeats)
+        if calls:
+            for serve in serve_folkmoot, serve_rq:
+                workers.enter_context(worker_process(serve, folder))
+            turns = {name: partial(round_trips, call) for name, call in calls.items()}
+            compare("Jobs with results per second", turns, arguments.jobs, arguments.repeats)
 
 
 if __name__ == "__main__":
