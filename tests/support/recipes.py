@@ -7,7 +7,6 @@ from tests.support.snippets import GUIDE_URL, programs
 
 PAGE = "docs/recipes.md"
 
-RESULT = "Get a job's status and result"
 BATCHES = "Process jobs in batches"
 PATTERN = "Subscribe by pattern"
 

@@ -41,7 +41,8 @@ class Roles:
         self.recipe, self.journal = recipe, journal
 
     def value_worker(self):
-        self._serve(self.recipe.make_worker(self._compute))
+        jobs = self.recipe.cluster.queue("renders")
+        self._serve(jobs.worker(lambda job: self._compute(job.value)))
 
     def batch_worker(self, grace=15):
         def perform(batch):
@@ -50,9 +51,9 @@ class Roles:
         folkmoot.sync.Queue.worker = partialmethod(folkmoot.sync.Queue.worker, grace=grace)
         self._serve(self.recipe.make_worker(perform, size=10))
 
-    def result_waiter(self, ticket):
+    def result_waiter(self, job_id):
         self.journal.add("ready")
-        self.journal.add("got", self.recipe.results.wait_for(ticket))
+        self.journal.add("got", self.recipe.cluster.queue("renders").result(job_id))
 
     def cache_reader(self, key):
         self.journal.add("ready")

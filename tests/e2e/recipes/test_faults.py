@@ -54,14 +54,13 @@ def rig(store, fault, tmp_path, request, monkeypatch):
         yield stack.enter_context(Rig(tmp_path, url, restart, fault))
 
 
-def test_get_a_status_and_result(rig):
-    recipe, journal = rig.load(recipes.RESULT), rig.journal
-    ticket = recipe.submit("scene")
-    assert recipe.statuses.get(ticket) == "queued"
-    [waiter] = rig.start("result_waiter", ticket)
+def test_wait_for_a_result(rig):
+    recipe, journal = rig.load(recipes.PATTERN), rig.journal  # any recipe provides a cluster
+    jobs = recipe.cluster.queue("renders")
+    job_id = jobs.put("scene", keep_result=600)
+    [waiter] = rig.start("result_waiter", job_id)
     rig.start_victim("value_worker")
     wait_until(lambda: journal.values("start"))
-    assert recipe.statuses.get(ticket) == "started"
     [other] = rig.start("value_worker")
     with rig.inject_fault():
         rig.open_gate()
@@ -69,8 +68,8 @@ def test_get_a_status_and_result(rig):
     rig.stop_all()
     finisher = other if rig.ends_session else rig.victim
     assert journal.values("got") == [finisher.pid]
-    assert (recipe.statuses.get(ticket), recipe.results.get(ticket)) == ("done", finisher.pid)
-    assert is_drained(recipe.jobs)
+    assert jobs.result(job_id, timeout=0) == finisher.pid
+    assert is_drained(jobs)
 
 
 def test_process_jobs_in_batches(rig):

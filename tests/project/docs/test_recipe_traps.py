@@ -3,7 +3,6 @@
 `tests/e2e/recipes` runs the same programs in several processes, under faults.
 """
 
-from contextlib import contextmanager
 from functools import partialmethod
 from unittest import mock
 
@@ -20,54 +19,6 @@ pytestmark = pytest.mark.heavy
 
 def defaults(owner, method, **options):
     return mock.patch.object(owner, method, partialmethod(getattr(owner, method), **options))
-
-
-@contextmanager
-def after_each_job(hook):
-    """Call `hook` after the function of each new worker, before the worker acknowledges the job."""
-    make_worker = Queue.worker
-
-    def worker(queue, function, **options):
-        def run(job):
-            function(job)
-            hook()
-
-        return make_worker(queue, run, **options)
-
-    with mock.patch.object(Queue, "worker", worker):
-        yield
-
-
-def job_that_always_raises(recipe):
-    calls = []
-
-    def fail(value):
-        calls.append(value)
-        raise ValueError(value)
-
-    ticket = recipe.submit("bad")
-    with recipe.make_worker(fail):
-        wait_until(lambda: recipe.results.contains(ticket) or len(calls) > 3)
-    assert len(calls) == 3, "the worker never gives up"
-    assert (recipe.statuses.get(ticket), recipe.results.wait_for(ticket)) == ("failed", None)
-
-
-def job_that_never_reaches_the_end(recipe):
-    ticket = recipe.submit("crashes its worker")
-    for _ in range(10):
-        recipe.jobs.obtain().fail(delay=0)
-    with recipe.make_worker(str.upper):
-        wait_until(lambda: is_drained(recipe.jobs))
-    assert recipe.results.contains(ticket), "its waiters hang"
-    assert recipe.statuses.get(ticket) == "failed"
-
-
-def failure_just_after_the_result(recipe):
-    ticket = recipe.submit("a")
-    with after_each_job(mock.Mock(side_effect=OSError)), recipe.make_worker(str.upper):
-        wait_until(lambda: is_drained(recipe.jobs) or recipe.statuses.get(ticket) == "failed")
-    outcome = recipe.statuses.get(ticket), recipe.results.get(ticket)
-    assert outcome == ("done", "A"), "the result was overwritten"
 
 
 def interrupted_batch(recipe):
@@ -114,9 +65,6 @@ def subscription_after_a_gap(recipe):
 
 
 SCENARIOS = {
-    job_that_always_raises: recipes.RESULT,
-    job_that_never_reaches_the_end: recipes.RESULT,
-    failure_just_after_the_result: recipes.RESULT,
     interrupted_batch: recipes.BATCHES,
     retry_among_new_jobs: recipes.BATCHES,
     subscription_after_a_gap: recipes.PATTERN,
@@ -124,9 +72,6 @@ SCENARIOS = {
 
 # The scenario, the code to remove, what takes its place, and how the scenario then fails.
 REMOVALS = [
-    (job_that_always_raises, "job.attempt <= 3", "True", "never gives up"),
-    (job_that_never_reaches_the_end, ", attempts=0", "", "its waiters hang"),
-    (failure_just_after_the_result, "t.do(job.release)", "", "overwritten"),
     (interrupted_batch, "first.check()", "", "acknowledged undone"),
     (retry_among_new_jobs, "first.attempt == 1 and ", "", "shares its batch"),
     (retry_among_new_jobs, "job.attempt > 1", "False", "shares its batch"),

@@ -3,18 +3,19 @@
 import asyncio
 import dataclasses
 import datetime
+from contextlib import AsyncExitStack
 
 import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.protocol.levels import SERVING_LEVEL
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, SERVING_LEVEL
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.replica.cluster_space import ClusterSpace
 from folkmoot.primitives.messaging import _kept_results
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import simulate
-from tests.releases.old_store import announce_level
+from tests.releases.old_store import announce_level, on_old_store
 from tests.support.low_bounds import set_bound
 
 
@@ -331,3 +332,57 @@ def test_overlapping_callers_get_their_own_results_through_faults(seed):
         assert await reader == [None, *([n] * 1000 if n % 2 else n for n in range(30))]
 
     simulate(main, seed=seed)
+
+
+async def restrict(admin, who, action):
+    directory = admin.client.directory
+    await directory.command("set_rules", "client/admin", "", ["admin"], True)
+    await directory.command("set_rules", who, "q", [action], True)
+    await directory.command("enforce_rules", True)
+
+
+def test_a_reader_needs_only_read_even_if_the_queue_is_removed_before_it_waits(monkeypatch):
+    async def main(store):
+        async def look_and_remove(*args):
+            found = await look(*args)
+            await admin.delete("q")
+            return found
+
+        async def connect(identity):
+            with store.identity(identity):
+                cluster = await stack.enter_async_context(store.open())
+                await cluster.wait_ready()
+                return cluster
+
+        async with AsyncExitStack() as stack:
+            admin = await connect("client/admin")
+            await restrict(admin, "client/reader", "read")
+            job = await admin.queue("q").put(1, keep_result=60)
+            queue = (await connect("client/reader")).queue("q")
+            with pytest.raises(folkmoot.OperationTimeout):
+                await queue.result(job, timeout=1)
+            await finish(admin.queue("q"), "done")
+            assert await queue.result(job) == "done"
+            await admin.queue("q").put(2)
+            monkeypatch.setattr(folkmoot.Queue, "_look", look_and_remove)
+            await (await connect("client/reader")).queue("q").join()
+
+    look = folkmoot.Queue._look
+    on_old_store(main, level=PROGRAM_LEVEL, servers=1)
+
+
+def test_a_byte_quota_counts_results_and_refuses_only_puts():
+    async def main(store):
+        with store.identity("client/admin"):
+            async with store.open() as cluster:
+                await restrict(cluster, "client/admin", "write")
+                await cluster.client.directory.command("set_quota", "client/admin", {"bytes": 1000})
+                queue = cluster.queue("q")
+                jobs = [await queue.put(value, keep_result=60) for value in "ab"]
+                for _ in jobs:
+                    await finish(queue, "x" * 1000)
+                with pytest.raises(folkmoot.LimitExceeded, match="quota"):
+                    await queue.put("c")
+                assert [await queue.result(job) for job in jobs] == ["x" * 1000] * 2
+
+    on_old_store(main, level=PROGRAM_LEVEL, servers=1)
