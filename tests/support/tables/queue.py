@@ -97,7 +97,10 @@ async def use(cluster: Any, other: Any) -> None:
 
     async def answer() -> None:
         async with mine.take() as task:
-            task.set_result([task.value])
+            if isinstance(task, folkmoot.Task):
+                task.set_result([task.value])
+            else:  # the blocking form must not be called in this event loop
+                await anyio.to_thread.run_sync(task.set_result, [task.value])
 
     asked = await its.put("question", keep_result=600)
     with pytest.raises(folkmoot.OperationTimeout):
