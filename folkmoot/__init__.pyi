@@ -153,6 +153,7 @@ from .primitives.maps.view_contents import ViewSnapshot as ViewSnapshot
 from .primitives.maps.views import MapView as MapView
 from .primitives.maps.views import SetView as SetView
 from .primitives.maps.views import ValueView as ValueView
+from .primitives.messaging.job_results import NoResult as NoResult
 from .primitives.messaging.queue import Queue as Queue
 from .primitives.messaging.queue import QueueItem as QueueItem
 from .primitives.messaging.queue import Task as Task

@@ -20,6 +20,7 @@ from folkmoot.primitives.locking import _meters, lock_machine, permit_ledger, se
 from folkmoot.primitives.maps import counter_map_machine, map_history, map_machine
 from folkmoot.primitives.messaging import (
     _backlog,
+    _kept_results,
     queue_jobs,
     queue_machine,
     queue_queries,
@@ -106,6 +107,11 @@ PRIMITIVES: dict[str, Rows] = {
             queue_jobs.SIZE_MAX
         ),
         "`dead_letters=`": queue_jobs.DEAD_SETTING_MAX,
+        "Kept and awaited results, unless `size=` is greater": _kept_results.RESULTS_MAX,
+        "Their total size, from which `put(keep_result=)` is refused": (
+            size(_kept_results.RESULT_BYTES_MAX)
+        ),
+        "Calls that wait in `result()` or `join()`": waiting_machine.WAITERS_MAX,
         "Running jobs": queue_jobs.DELIVERED_MAX,
         "Waiting consumers": waiting_machine.WAITERS_MAX,
         "`concurrency=` of one worker": worker_pool.CONCURRENCY_MAX,

@@ -67,7 +67,7 @@ ORDER: dict[str, dict[str, str]] = {
         "Delete": "remove delete clear",
     },
     "Queue": {
-        "Produce": "put",
+        "Produce": "put result join",
         "Consume": "worker take run obtain get",
         "Inspect": "status size next running delayed dead describe",
         "Intervene": "pause resume discard retry revoke",
