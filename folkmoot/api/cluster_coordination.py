@@ -34,9 +34,16 @@ from folkmoot.primitives.grants.lease import (
     revoke_lease,
 )
 from folkmoot.primitives.locking.locks import Locks
+from folkmoot.primitives.maps.views import CombinedView, ViewPart
 
 P = ParamSpec("P")
 R = TypeVar("R")
+A = TypeVar("A")
+B = TypeVar("B")
+C = TypeVar("C")
+D = TypeVar("D")
+E = TypeVar("E")
+F = TypeVar("F")
 
 Names = list[str]
 Leases = list[LeaseInfo]
@@ -105,6 +112,109 @@ class ClusterCoordination(ClusterPrimitives):
                 operations is applied.
         """
         return Transaction(self._client, timeout)
+
+    @overload
+    def cached(
+        self, a: ViewPart[A], /, *, timeout: Duration | None = None, follow: bool = False
+    ) -> CombinedView[A]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[A],
+        b: ViewPart[B],
+        /,
+        *,
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[A, B]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[A],
+        b: ViewPart[B],
+        c: ViewPart[C],
+        /,
+        *,
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[A, B, C]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[A],
+        b: ViewPart[B],
+        c: ViewPart[C],
+        d: ViewPart[D],
+        /,
+        *,
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[A, B, C, D]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[A],
+        b: ViewPart[B],
+        c: ViewPart[C],
+        d: ViewPart[D],
+        e: ViewPart[E],
+        /,
+        *,
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[A, B, C, D, E]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[A],
+        b: ViewPart[B],
+        c: ViewPart[C],
+        d: ViewPart[D],
+        e: ViewPart[E],
+        f: ViewPart[F],
+        /,
+        *,
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[A, B, C, D, E, F]: ...
+    @overload
+    def cached(
+        self,
+        a: ViewPart[Any],
+        b: ViewPart[Any],
+        c: ViewPart[Any],
+        d: ViewPart[Any],
+        e: ViewPart[Any],
+        f: ViewPart[Any],
+        g: ViewPart[Any],
+        /,
+        *more: ViewPart[Any],
+        timeout: Duration | None = None,
+        follow: bool = False,
+    ) -> CombinedView[*tuple[Any, ...]]: ...
+    def cached(
+        self, *parts: ViewPart[Any], timeout: Duration | None = None, follow: bool = False
+    ) -> CombinedView[*tuple[Any, ...]]:
+        """Keep a live local copy of several resources, all at one revision.
+
+        ```python
+        async with cluster.cached(desired, status) as live:
+            async for desired_now, status_now in live.snapshots():
+                print(desired_now.keys() - status_now.keys())
+        ```
+
+        A snapshot never shows part of a transaction, even of one that spans the resources.
+
+        Args:
+            *parts: Maps, sets, values, registries, groups and elections. To give one its own
+                options, pass a view such as `jobs.cached(prefix="eu/")`, which is not loaded.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
+            follow: If a resource is deleted, keep the last contents of all until a new one exists.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return CombinedView(self._client, parts, timeout, follow=follow)
 
     @acquires
     async def wait_any(

@@ -8,28 +8,38 @@ from __future__ import annotations
 import asyncio
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NoReturn, Self, TypeVar
+from typing import Any, Generic, NoReturn, Protocol, Self, TypeAlias, TypeVar, TypeVarTuple
 
+from folkmoot.client.deadline import NO_DEADLINE, Deadline
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration
+from folkmoot.primitives.coordination.election_view import ElectionContents
 from folkmoot.primitives.maps import views
 from folkmoot.primitives.maps.view_contents import (
+    CombinedContents,
     Contents,
     Deferred,
     MapContents,
     SetContents,
     State,
     ValueContents,
+    ViewSnapshot,
 )
 from folkmoot.primitives.maps.view_follower import Follower
+from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.runtime.system.processes import at_fork
 from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.process import Process
 
 V = TypeVar("V")
+L = TypeVar("L")
+S = TypeVar("S")
+S_co = TypeVar("S_co", covariant=True)
+Parts = TypeVarTuple("Parts")
 
 _CONNECTORS: weakref.WeakSet[_Connector] = weakref.WeakSet()
 
@@ -40,12 +50,14 @@ class _Connector:
     Each process gets its own follower. The connector does not keep the view alive.
     """
 
-    def __init__(self, view: View, cluster: ClusterBase, make: Callable[[], views.View]) -> None:
+    def __init__(
+        self, view: View[Any], cluster: ClusterBase, make: Callable[[], views.View[Any]]
+    ) -> None:
         self.cluster = cluster
         self.title = repr(cluster.make(make))  # also validates the arguments
         self.is_closed = False
         self._view = weakref.ref(view)
-        self._make = make
+        self.make = make
         self._loading: dict[Process, asyncio.Task[None]] = {}
         self._followers: dict[Process, Follower] = {}
         self.defer()
@@ -65,9 +77,21 @@ class _Connector:
         process = thread.this_process()
         if process not in self._followers and not self.is_closed:
             self.cluster.run(partial(self._join_load, process))
+        self.check_not_closed()
+        return self._followers[process]
+
+    def check_not_closed(self) -> None:
         if self.is_closed:
             raise ClosedError(f"{self.title} is closed: call cached() again")
-        return self._followers[process]
+
+    async def next_state(self, last: State | None, deadline: Deadline = NO_DEADLINE) -> State:
+        """Load the view in this process if necessary, and wait as `Follower.next_state` does."""
+        process, client = thread.this_process(), self.cluster.session().cluster.client
+        message = f"{self.title} did not satisfy the predicate within the timeout"
+        with views.step_timeout(deadline, last).limit(message, client):
+            await self._join_load(process)
+            self.check_not_closed()
+            return await self._followers[process].next_state(last)
 
     def close(self) -> None:
         self.is_closed = True
@@ -108,7 +132,7 @@ class _Connector:
             del self._loading[process]
 
     async def _load(self, process: Process) -> None:
-        follower = self._make()._follower  # noqa: SLF001
+        follower = self.make()._follower  # noqa: SLF001
         await follower.open()
         self._followers[process] = follower
         # uWSGI forks without running Python's hooks, so a child would keep reading its parent's
@@ -118,8 +142,7 @@ class _Connector:
             self._publish(follower.state)
 
     def _state(self) -> State:
-        state = self.follower().state
-        return state.resolve() if isinstance(state, Deferred) else state
+        return self.follower().state.resolve()
 
     def _publish(self, state: State | Deferred) -> None:
         if (view := self._view()) is not None:
@@ -140,10 +163,33 @@ def _after_fork() -> None:
 at_fork(after_in_child=_after_fork)
 
 
-class View(Contents):
+class Snapshots(Generic[S_co]):
+    """An iterator over the snapshots of a view. Interrupting a read loses no change."""
+
+    def __init__(self, view: View[S_co]) -> None:
+        self._view = view
+        self._last: State | None = None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> S_co:
+        connector = self._view._connector  # noqa: SLF001 - of this module
+        try:
+            state = connector.cluster.run(partial(connector.next_state, self._last))
+        except ClosedError:
+            if connector.is_closed:
+                raise StopIteration from None
+            raise
+        snapshot = self._view._freeze(state)  # noqa: SLF001
+        self._last = state
+        return snapshot
+
+
+class View(Contents[S_co]):
     """A local copy that follows the cluster. `with`, or the first use in a process, loads it."""
 
-    def __init__(self, cluster: ClusterBase, make: Callable[[], views.View]) -> None:
+    def __init__(self, cluster: ClusterBase, make: Callable[[], views.View[Any]]) -> None:
         self._connector = _Connector(self, cluster, make)
         weakref.finalize(self, self._connector.close).atexit = False
 
@@ -171,6 +217,52 @@ class View(Contents):
         follower = self._connector.follower()
         self._connector.cluster.run(lambda: follower.wait_for(revision, timeout))
 
+    def snapshots(self) -> Snapshots[S_co]:
+        """Iterate over the contents: as they are now, and again after each change.
+
+        The first snapshot includes every acknowledged write, and each later one includes this
+        client's own. All changes that arrive while the loop's body runs cause one more snapshot.
+        Any number of loops can share a view.
+
+        The loop waits through an outage, and ends when any thread closes the view. It raises
+        whatever a read of the view would, such as `ResourceDeleted`.
+
+        Returns:
+            An iterator of the results of `snapshot()`.
+        """
+        self._connector.check_not_closed()
+        return Snapshots(self)
+
+    def wait_until(
+        self, predicate: Callable[[S_co], object], *, timeout: Duration | None = None
+    ) -> S_co:
+        """Wait until the contents satisfy a condition. One that holds only briefly can be missed.
+
+        Args:
+            predicate: Called in this thread with each snapshot, as from `snapshots()`. Its
+                exceptions propagate.
+            timeout: Seconds to wait. `None` means no limit. The first check may take a second
+                even with a shorter timeout, so 0 checks once.
+
+        Returns:
+            The first snapshot for which the predicate is true.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            ClosedError: The view or its cluster was closed.
+        """
+        check_callback(predicate)
+        connector, state = self._connector, None
+
+        async def start_deadline() -> Deadline:  # its clock belongs to the event loop
+            return Deadline(timeout)
+
+        deadline = connector.cluster.run(start_deadline)
+        while True:
+            state = connector.cluster.run(partial(connector.next_state, state, deadline))
+            if views.is_satisfied(predicate, snapshot := self._freeze(state)):
+                return snapshot
+
     def close(self) -> None:
         """Unsubscribe and free the contents. Later reads raise `ClosedError`. Idempotent.
 
@@ -192,19 +284,67 @@ class View(Contents):
         raise UsageError(f"{self!r} cannot be copied or pickled: copy its contents instead")
 
 
-class MapView(View, MapContents[V]):
-    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O.
+class MapView(View[ViewSnapshot[V]], MapContents[V]):
+    """A live, read-only `Mapping` of a map, registry or group. Any thread reads it without I/O.
 
     One look-up, iteration, `items()` or `values()` sees one revision. Separate look-ups may not.
     `dict(view)` makes one per key, so in a thread it can mix revisions, and raises `KeyError` if a
     key is deleted meanwhile. To read related keys together, use `view.snapshot()` or
-    `dict(view.snapshot())`. Separate views advance independently.
+    `dict(view.snapshot())`. Separate views advance independently, unlike the parts of
+    `cluster.cached()`.
     """
 
 
-class SetView(View, SetContents):
-    """A live, read-only set. Any thread can read it, without I/O."""
+class SetView(View[frozenset[str]], SetContents):
+    """A live, read-only set. Any thread can read it, without I/O. Its snapshot is a `frozenset`."""
 
 
-class ValueView(View, ValueContents[V]):
-    """A live, read-only value. Any thread can read it, without I/O."""
+class ValueView(View[V | None], ValueContents[V]):
+    """A live, read-only value. Any thread can read it, without I/O.
+
+    Its snapshot is the value itself, `None` if that is unset, or an `Undecodable`.
+    """
+
+
+class ElectionView(View[L | None], ElectionContents[L]):
+    """A live copy of an election's `Leader`. Any thread can read it, without I/O.
+
+    Its snapshot is the result of `leader()`.
+    """
+
+
+class CombinedView(View[tuple[*Parts]], CombinedContents[*Parts]):
+    """A live copy of several resources at one revision, returned by `cluster.cached()`.
+
+    Its snapshot is a tuple with the snapshot of each resource. Any thread can take one, without
+    I/O.
+    """
+
+    def __init__(
+        self, cluster: ClusterBase, parts: Sequence[object], timeout: Duration | None, follow: bool
+    ) -> None:
+        def make() -> views.CombinedView[*Parts]:
+            client = cluster.session().cluster.client
+            return views.CombinedView(client, [*map(_counterpart, parts)], timeout, follow=follow)
+
+        super().__init__(cluster, make)
+        self._freezers = cluster.make(make)._freezers  # noqa: SLF001
+
+
+def _counterpart(part: object) -> object:
+    """Return the async form, in this process, of an argument of `cluster.cached()`."""
+    if isinstance(part, View):
+        return part._connector.make()  # noqa: SLF001
+    return part._async if isinstance(part, Proxy) else part  # noqa: SLF001
+
+
+class Cacheable(Protocol[S_co]):
+    """A resource whose view has snapshots of type `S_co`."""
+
+    def cached(self) -> View[S_co]:
+        """Return a view of the whole resource."""
+        ...
+
+
+ViewPart: TypeAlias = Cacheable[S] | View[S]
+"""An argument of `cluster.cached()`."""

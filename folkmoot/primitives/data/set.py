@@ -18,7 +18,7 @@ from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_machine import KEEP
 from folkmoot.primitives.maps.map_watch import MapChange
-from folkmoot.primitives.maps.views import VIEW_BYTES, SetView
+from folkmoot.primitives.maps.views import SetView
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Watch
 
@@ -181,7 +181,7 @@ class Set(Mapped[bytes], Watchable):
         self,
         *,
         prefix: str = "",
-        max_bytes: int = VIEW_BYTES,
+        max_bytes: int | None = None,
         timeout: Duration | None = None,
         follow: bool = False,
     ) -> SetView:
@@ -189,8 +189,8 @@ class Set(Mapped[bytes], Watchable):
 
         Args:
             prefix: Include only elements that start with this string.
-            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
-                that outgrows it becomes stale.
+            max_bytes: The size limit of the copy. `None` means no limit. Beyond it, loading and
+                reading raise `LimitExceeded`.
             timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 

@@ -19,7 +19,7 @@ from folkmoot.primitives.maps.map import _UNSET, _Unset
 from folkmoot.primitives.maps.map_types import Entry
 from folkmoot.primitives.maps.map_updates import MODIFY_ATTEMPTS, Deletion
 from folkmoot.primitives.maps.map_watch import MapChange
-from folkmoot.primitives.maps.views import VIEW_BYTES, ValueView
+from folkmoot.primitives.maps.views import ValueView
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Watch
 
@@ -232,13 +232,13 @@ class Value(Mapped[V], Watchable, Generic[V]):
         return self._map.watch(key="", initial=initial, buffer=buffer, follow=follow)
 
     def cached(
-        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None, follow: bool = False
+        self, *, max_bytes: int | None = None, timeout: Duration | None = None, follow: bool = False
     ) -> ValueView[V]:
         """Keep a live local copy of the value, which is read without I/O.
 
         Args:
-            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
-                that outgrows it becomes stale.
+            max_bytes: The size limit of the copy. `None` means no limit. Beyond it, loading and
+                reading raise `LimitExceeded`.
             timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
             follow: If the resource is deleted, keep the last contents until a new one exists.
 

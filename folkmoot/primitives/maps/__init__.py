@@ -12,7 +12,8 @@ Reading order:
 * `_map_compaction.py` explains which log entries a map needs in order to be restored.
 * `map_listing.py` and `map_watch.py` read ranges of keys and decode events.
 * `history_machine.py` and `map_replay.py` let a watch replay the changes that it missed.
-* `views.py` and `view_follower.py` maintain the local copies that `cached()` returns.
+* `views.py` has the local copies that `cached()` returns. A `view_follower.py` task keeps one
+  current, with the states that `view_watch.py` yields and `view_copy.py` builds.
 
 Within `primitives`, this package may import `base`, `watching` and `values`.
 """

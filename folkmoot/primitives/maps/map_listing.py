@@ -161,7 +161,6 @@ async def read_range(
     backlog: WatchBacklog,
     with_values: bool = True,
     limit: int | None = None,
-    on_page: Callable[[list[str], list[bytes]], None] | None = None,
 ) -> Found[bytes]:
     """Read a range of keys in pages, as of a single log index, `since` or later."""
 
@@ -170,8 +169,6 @@ async def read_range(
         (keys, values, more), index = await read_after(
             backlog.resource, since, MapMachine.page, *args, with_values
         )
-        if on_page is not None:
-            on_page(keys, values or [])
         return zip(keys, values or repeat(b""), strict=False), next_start(keys, more), index
 
     return await read_pages(read_page, new_value, where, since, backlog, limit)

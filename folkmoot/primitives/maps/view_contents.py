@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Set, ValuesView
 from functools import partial
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, TypeVarTuple, cast, overload
+
+import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.public_names import publish
@@ -20,6 +22,8 @@ from folkmoot.primitives.values.encoding import DecodeError, Values
 
 V = TypeVar("V")
 D = TypeVar("D")
+S_co = TypeVar("S_co", covariant=True)
+Parts = TypeVarTuple("Parts")
 
 
 class Encoded:
@@ -60,16 +64,55 @@ class Encoded:
             return self._values.decode_among(key, data[key] if isinstance(data, dict) else data)
 
 
-@lazy_attrs.frozen
-class State:
-    """A view's contents at one revision."""
+@lazy_attrs.define(eq=False)
+class Versions:
+    """The version of each key, in two layers, so that each batch copies only a small one."""
 
-    items: dict[str, Any]
+    older: dict[str, int]
+    """The layer that is shared with earlier states."""
+    recent: dict[str, int]
+    """The versions that have changed since, with 0 for a deleted key."""
+
+    def of(self, key: str) -> int:
+        """Return a key's version, or 0 if it is absent."""
+        return self.recent.get(key, self.older.get(key, 0))
+
+    def copy(self) -> Versions:
+        """Return equal versions whose `recent` layer can be changed."""
+        if len(self.recent) ** 2 > len(self.older):
+            return Versions(self.merged(), {})
+        return Versions(self.older, self.recent.copy())
+
+    def merged(self) -> dict[str, int]:
+        """Return the versions of all keys."""
+        merged = self.older | self.recent
+        for key, version in self.recent.items():
+            if not version:
+                del merged[key]
+        return merged
+
+
+@lazy_attrs.define(eq=False)  # not frozen, which would slow every change
+class State:
+    """A view's contents at one revision. States share `items` if nothing changed between them."""
+
+    items: dict[Any, Any]
     revision: int
+    versions: Versions = attrs.field(factory=lambda: Versions({}, {}))
+    keys: list[frozenset[str]] = attrs.field(factory=list)
+    """The snapshot of a set, once a reader has needed it."""
+
+    def at(self, revision: int) -> State:
+        """Return the same contents, as of a later revision."""
+        return State(self.items, revision, self.versions, self.keys)
+
+    def resolve(self) -> State:
+        """Return this state. See `Deferred`."""
+        return self
 
 
 class Deferred:
-    """Stands in for the `State` of a view that is not open. Access opens the view or raises.
+    """Stands in for the `State` of a view that has none. Access opens the view or raises.
 
     This keeps all checks out of the read path of an open view.
     """
@@ -78,7 +121,7 @@ class Deferred:
         self.resolve = resolve
 
     @property
-    def items(self) -> dict[str, Any]:
+    def items(self) -> dict[Any, Any]:
         """The items of the resolved state."""
         return self.resolve().items
 
@@ -88,8 +131,8 @@ class Deferred:
         return self.resolve().revision
 
 
-class Contents:
-    """The base of views and their snapshots."""
+class Contents(Generic[S_co]):
+    """The base of views and of the snapshots of maps."""
 
     _state: State | Deferred
 
@@ -98,8 +141,16 @@ class Contents:
         """The contents include every write up to this revision, and no later one."""
         return self._state.revision
 
+    def snapshot(self) -> S_co:
+        """Return the current contents in a form that never changes."""
+        return self._freeze(self._state.resolve())
 
-class _Keys(Contents):
+    @staticmethod
+    def _freeze(state: State) -> S_co:
+        raise NotImplementedError
+
+
+class _Keys(Contents[S_co]):
     def __contains__(self, key: object) -> bool:
         return (key if type(key) is str else plain_key(key)) in self._state.items
 
@@ -110,7 +161,7 @@ class _Keys(Contents):
         return len(self._state.items)
 
 
-class MapContents(_Keys, Mapping[str, V]):
+class MapContents(_Keys["ViewSnapshot[V]"], Mapping[str, V]):
     """A read-only mapping, in key order."""
 
     def __getitem__(self, key: str) -> V:
@@ -151,10 +202,20 @@ class MapContents(_Keys, Mapping[str, V]):
         """Return the values of one revision. One that cannot be decoded is an `Undecodable`."""
         return self._decoded().values()
 
-    def snapshot(self) -> ViewSnapshot[V]:
-        """Return the current contents as a mapping that never changes. Copies nothing."""
-        state = self._state
-        return ViewSnapshot(state.resolve() if isinstance(state, Deferred) else state)
+    def version(self, key: str) -> int:
+        """Return the revision at which a key was last set, or 0 if it is absent.
+
+        Pass it to a write as `if_version=`. Take the value and its version from one snapshot,
+        because a live view can advance between the two reads.
+
+        Args:
+            key: The key.
+        """
+        return self._state.resolve().versions.of(key if type(key) is str else plain_key(key))
+
+    @staticmethod
+    def _freeze(state: State) -> ViewSnapshot[V]:
+        return ViewSnapshot(state)
 
     def _decoded(self) -> dict[str, V]:
         items = self._state.items
@@ -174,12 +235,14 @@ class ViewSnapshot(MapContents[V]):
         return f"<snapshot of {len(self)} keys at revision {self.revision}>"
 
 
-class SetContents(_Keys, Set[str]):
+class SetContents(_Keys[frozenset[str]], Set[str]):
     """A read-only set, in sorted order."""
 
-    def snapshot(self) -> frozenset[str]:
-        """Return the elements of one revision."""
-        return frozenset(self._state.items)
+    @staticmethod
+    def _freeze(state: State) -> frozenset[str]:
+        if not state.keys:
+            state.keys.append(frozenset(state.items))
+        return state.keys[0]
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
         """Return whether the set contains none of the given elements.
@@ -194,7 +257,7 @@ class SetContents(_Keys, Set[str]):
         return frozenset(elements)
 
 
-class ValueContents(Contents, Generic[V]):
+class ValueContents(Contents[V | None]):
     """A read-only value."""
 
     @overload
@@ -214,8 +277,23 @@ class ValueContents(Contents, Generic[V]):
         value = items.get("", default)
         return value.read(items, "") if type(value) is Encoded else value
 
+    @staticmethod
+    def _freeze(state: State) -> V | None:
+        value = state.items.get("")
+        return value.read_among(state.items, "") if type(value) is Encoded else value
+
     def __bool__(self) -> bool:
         raise TypeError("a view of a value has no truth value: test view.get() instead")
+
+
+class CombinedContents(Contents[tuple[*Parts]]):
+    """The contents of several resources. The state's items are their states, by position."""
+
+    _freezers: list[Callable[[State], object]]
+
+    def _freeze(self, state: State) -> tuple[*Parts]:  # type: ignore[override]
+        parts = zip(self._freezers, state.items.values(), strict=True)
+        return cast("tuple[*Parts]", tuple(freeze(one.at(state.revision)) for freeze, one in parts))
 
 
 publish(globals())

@@ -1,191 +1,31 @@
-"""Keeps a local copy of a range of a map current, from a watch.
-
-The copy advances by batches of events, which never end inside a transaction.
-"""
+"""Keeps a view current in the background, and lets callers wait for its revisions and changes."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 import anyio
+from anyio.lowlevel import checkpoint
 
 from folkmoot.client.background import report_end, starting
-from folkmoot.client.deadline import Deadline, Retry
-from folkmoot.client.session.events import Event
-from folkmoot.core.errors import ClosedError, FolkmootError, LimitExceeded, UsageError
-from folkmoot.core.types import ConnectionState, Duration, integer, seconds
-from folkmoot.primitives.maps.map_listing import read_range
-from folkmoot.primitives.maps.map_replay import ReplayWatch
-from folkmoot.primitives.maps.map_watch import MapSource
-from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
-from folkmoot.primitives.watching.callbacks import next_item, opening_of
-from folkmoot.primitives.watching.pacing import each, slices
-from folkmoot.primitives.watching.reader import CLOSED, LIVE, Input
-from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
+from folkmoot.client.deadline import NO_DEADLINE, Deadline, Retry
+from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
+from folkmoot.core.types import ConnectionState, Consistency, Duration, integer, seconds
+from folkmoot.primitives.maps.view_contents import Deferred, State
+from folkmoot.primitives.maps.view_watch import CombinedWatch, StateWatch
+from folkmoot.primitives.watching.callbacks import opening_of
+from folkmoot.primitives.watching.reader import Asking
 from folkmoot.runtime import real_time
 from folkmoot.runtime.cancellation.shelter import protect_task
 
 if TYPE_CHECKING:
     from folkmoot.client.client import ResourceHandle
 
-_ENTRY_BYTES = 250
-"""The approximate memory that a view uses for each key, apart from the key and encoded value."""
 _CODEC_CHECK_S = 1.0
 _POLL_S = 0.25
 """Seconds between polls in `wait_for`, while the cluster has not reached the wanted revision."""
-
-
-def _size(key: str, data: bytes) -> int:
-    return len(key) + len(data) + _ENTRY_BYTES
-
-
-class _Copy:
-    """A view's local data. It builds a `State` from a full read, and from each batch of events."""
-
-    def __init__(self, source: MapSource[Any], max_bytes: int) -> None:
-        self.events, self.filter = source.events, source.filter
-        self._source = source
-        self._max_bytes = max_bytes
-        self.clear()
-
-    def clear(self) -> None:
-        self._items: dict[str, Any] = {}
-        self._data: dict[str, bytes] = {}
-        self._bytes = 0
-        self._codec = self._source.values.name
-
-    @property
-    def has_new_codec(self) -> bool:
-        return self._codec != self._source.values.name
-
-    def change(self, event: Event) -> NoReturn:
-        raise NotImplementedError(f"a view applies batches, not the single event {event}")
-
-    async def present(self, since: int, backlog: WatchBacklog) -> State:
-        source, loaded = self._source, 0
-
-        def count(keys: list[str], values: list[bytes]) -> None:
-            nonlocal loaded
-            loaded += sum(map(_size, keys, values))
-            self._check(loaded)
-
-        self.clear()
-        found = await read_range(source.where, since, backlog, on_page=count)
-        await self._load(part.items() for part in found.parts())
-        self._check(self._bytes)
-        return State(self._items, found.revision)
-
-    async def apply(self, events: list[Event], revision: int) -> State:
-        if self.has_new_codec:
-            stored = self._data
-            self.clear()
-            await self._load(slices(stored.items()))
-        elif events:
-            self._items = self._items.copy()
-        await each(slices(events), self._apply_all)
-        self._check(self._bytes)
-        return State(self._items, revision)
-
-    async def _load(self, parts: Iterable[Iterable[tuple[str, bytes]]]) -> None:
-        """Fill an empty copy in steps, yielding to the event loop between them.
-
-        `_data` is filled before `_items`, so that no single step has to resize both dicts.
-        """
-        loaded: list[dict[str, bytes]] = []
-
-        def add_data(items: Iterable[tuple[str, bytes]]) -> None:
-            loaded.append(part := {key: data for key, data in items if key in self._source.where})
-            self._bytes += sum(map(_size, part, part.values()))
-            self._data.update(part)
-
-        def add_items(part: dict[str, bytes]) -> None:
-            self._items.update(dict.fromkeys(part, Encoded(part, self._source.values)))
-
-        await each(parts, add_data)
-        await each(loaded, add_items)
-
-    def _apply_all(self, events: list[Event]) -> None:
-        for event in events:
-            if event.kind == "cleared":
-                self.clear()
-            elif event.kind == "set":
-                self._set(*event.payload[:2])
-            else:
-                self._remove(event.payload[0])
-
-    def _set(self, key: str, data: bytes) -> None:
-        if key in self._source.where:
-            old = self._data.get(key)
-            self._bytes += _size(key, data) if old is None else len(data) - len(old)
-            self._items[key], self._data[key] = Encoded(data, self._source.values), data
-
-    def _remove(self, key: str) -> None:
-        if key in self._data:
-            self._bytes -= _size(key, self._data.pop(key))
-            del self._items[key]
-
-    def _check(self, size: int) -> None:
-        if size > self._max_bytes:
-            raise LimitExceeded(
-                f"the view of {self._source.resource.name!r} needs at least {size} bytes, but "
-                f"max_bytes is {self._max_bytes}: raise max_bytes or cache fewer keys"
-            )
-
-
-class StateWatch(ReplayWatch[State]):
-    """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
-
-    If `apply` raises a `FolkmootError`, the next read reloads the state.
-
-    The reading task makes the requests itself, because a new task for each batch would be a third
-    of its cost. Cancelling a read can thus lose events, so use `read_until_closed`.
-    """
-
-    def __init__(
-        self,
-        like: Watch[Any],
-        source: Source[State],
-        apply: Callable[[list[Event], int], Awaitable[State]],
-    ) -> None:
-        """Create a watch with the same resource and `follow` option as the watch `like`."""
-        super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
-        self._make_batch = apply
-
-    @property
-    def resource(self) -> ResourceHandle:
-        """The watched resource. With `follow=True`, a recreated resource replaces a deleted one."""
-        return self._resource
-
-    @property
-    def is_reloading(self) -> bool:
-        """Whether the watch is not live: it is not open yet, is catching up, or has ended."""
-        return self._phase is not LIVE
-
-    def advance(self) -> None:
-        """Make the watch yield a state at the current revision, even if no event has arrived."""
-        self._wants_batch = True
-        self._wake()
-
-    async def read_until_closed(
-        self, update: Callable[[State], object], fail: Callable[[Exception], object]
-    ) -> None:
-        """Pass each state to `update`, and each error that will be retried to `fail`."""
-        with self._asking.until_closed():
-            while True:
-                update(await next_item(self, self._resource.client, fail))
-
-    async def _start_fetch(self, work: Callable[[], Awaitable[State | None]]) -> State | None:
-        # A response that arrives just before `close` overtakes the cancellation, and is dropped.
-        try:
-            state = await self._run_fetch(work)
-        except FolkmootError:
-            if self._phase is CLOSED:
-                return None
-            raise
-        self._move(Input.CATCH_UP)
-        return None if self._phase is CLOSED else state
 
 
 class _Followers:
@@ -221,16 +61,15 @@ class _Followers:
 class Follower:
     """Keeps a view up to date in background tasks. Any thread can read its attributes."""
 
-    def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
-        """Take the resource, key range and `follow` option from `watch`, which is never entered."""
-        source = watch.source
-        assert isinstance(source, MapSource), f"{watch!r} is not a watch of a map"
-        self._resource, self._client = source.resource, source.resource.client
-        self._copy = _Copy(source, integer(max_bytes, "max_bytes", 1))
+    def __init__(self, watch: StateWatch | CombinedWatch, timeout: Duration | None) -> None:
+        self._watch, self._client = watch, watch.resource.client
         self._timeout = None if timeout is None else seconds(timeout)
-        self._watch = StateWatch(watch, self._copy, self._copy.apply)
         self._group: _Followers | None = None
-        self._is_current = self._is_closed = False
+        self._is_current = self._is_loaded = self._is_closed = False
+        self.is_dismissed = False
+        """Whether the application closed the view, as opposed to an error or the cluster's end."""
+        self._askers: dict[Asking, None] = {}
+        """The callers of `next_state` that wait for a query, which `close` must interrupt."""
         self._changed: anyio.Event | None = None
         self.state: State | Deferred = Deferred(partial(_raise_not_loaded, repr(self)))
         self.error: Exception | None = None
@@ -249,22 +88,25 @@ class Follower:
 
     async def open(self, publish: Callable[[State | Deferred], object] = bool) -> None:
         """Load the contents and start following changes. Does nothing if already open."""
-        if isinstance(self.state, State):
-            return
         if self._is_closed:
             _raise_closed(repr(self), self.error)
+        if self._is_loaded:
+            return
         self.publish = publish
         client, what = self._client, f"{self!r} was not loaded"
         try:
             deadline = self._deadline(self._timeout)
             with starting(client, what, deadline, opening_of(self._watch, client)):
                 await self._watch.__aenter__()
-                state = await anext(self._watch)
+                state = await anext(self._watch, None)
+            if state is None:
+                _raise_closed(repr(self), self.error)
             self._client.start_task(self._run)
             self._client.start_task(self._follow_codec)
         except BaseException:
             self.close()
             raise
+        self._is_loaded = True
         self._update(state)
 
     def close(self, error: Exception | None = None) -> None:
@@ -272,9 +114,51 @@ class Follower:
         if not self._is_closed:
             self._is_closed = True
             self._watch.close()
-            self._copy.clear()
+            for copy in self._watch.copies:
+                copy.clear()
+            for asking in self._askers:
+                asking.close()
             self._update(Deferred(partial(_raise_closed, repr(self), error)), error)
             self.publish = bool  # a cycle with the view would keep the resource open
+
+    def dismiss(self) -> None:
+        """Close the view for the application, which ends the loops over it without an error."""
+        self.is_dismissed |= not self._is_closed
+        self.close()
+
+    async def next_state(self, last: State | None) -> State:
+        """Wait until the contents differ from `last`, and include this client's own writes.
+
+        Without `last`, wait until they include every committed write. This continues through
+        outages, and raises only what a read of the view would, or a query's lasting error.
+        """
+        await checkpoint()
+        while last is not None and self.state.items is last.items:
+            await self._next_update()
+        revision = await self._revision_to_include(is_first=last is None)
+        while self.state.revision < revision:
+            self._watch.advance()
+            await self._next_update()
+        return self.state.resolve()
+
+    async def _revision_to_include(self, *, is_first: bool) -> int:
+        core = self._client.core
+        revision = max(self.state.revision, core.traffic.seen_index)
+        # A write whose caller gave up may still be applied. A sequential read waits for it.
+        if is_first or core.pipeline.outbox or core.pipeline.in_flight:
+            how = Consistency.LINEARIZABLE if is_first else Consistency.SEQUENTIAL
+            self._askers[asking := Asking()] = None
+            try:
+                with asking.until_closed():
+                    retry = Retry(self._client, NO_DEADLINE)
+                    revision = await retry.run(partial(self._committed, how))
+            finally:
+                del self._askers[asking]
+        return revision
+
+    async def _next_update(self) -> None:
+        self._changed = self._changed or anyio.Event()
+        await self._changed.wait()
 
     async def wait_for(self, revision: int | None, timeout: Duration | None) -> None:
         """Wait until the copy includes `revision`, or if that is None, every committed write."""
@@ -288,15 +172,14 @@ class Follower:
             while self.state.revision < revision:
                 if self.error is not None:
                     raise self.error.with_traceback(None)
-                self._changed = changed = self._changed or anyio.Event()
                 if committed >= revision:
                     # The write at `revision` sends no event if it is outside this view, so make the
                     # watch report its current revision anyway.
                     self._watch.advance()
-                    await changed.wait()
+                    await self._next_update()
                 else:
                     with real_time.move_on_after(_POLL_S):
-                        await changed.wait()
+                        await self._next_update()
                     committed = await Retry(self._client, deadline).run(self._committed)
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
@@ -310,8 +193,9 @@ class Follower:
     def _deadline(self, timeout: Duration | None) -> Deadline:
         return Deadline(self._client.default_timeout_s if timeout is None else timeout)
 
-    async def _committed(self) -> int:
-        _, index = await self._client.directory.query("owes_resync", self._resource.name)
+    async def _committed(self, how: Consistency = Consistency.LINEARIZABLE) -> int:
+        name = self._watch.resource.name
+        _, index = await self._client.directory.query("owes_resync", name, consistency=how)
         return index
 
     async def _run(self) -> None:
@@ -333,12 +217,16 @@ class Follower:
         """
         protect_task()
         while not self._is_closed:
-            if self._copy.has_new_codec:
+            if any(copy.has_new_codec for copy in self._watch.copies):
                 self._watch.advance()
             await anyio.sleep(_CODEC_CHECK_S)
 
     def _fail(self, error: Exception) -> None:
-        self._update(self.state, error)
+        # An outage ends, but contents that have outgrown the view may never fit again.
+        overflow = next((copy.overflow for copy in self._watch.copies if copy.overflow), "")
+        self._update(
+            Deferred(partial(_raise_overflow, overflow)) if overflow else self.state, error
+        )
 
     def _update(self, state: State | Deferred, error: Exception | None = None) -> None:
         self._listen(None if self._is_closed else self._watch.resource)
@@ -357,11 +245,15 @@ class Follower:
             self._group = _Followers.join(resource, self)
 
     def __repr__(self) -> str:
-        return f"<view of {self._resource.type_name} {self._resource.name!r}>"
+        return f"<view of {self._watch.title}>"
 
 
 def _raise_not_loaded(title: str) -> NoReturn:
     raise UsageError(f"{title} is not loaded: use `async with ... as view`, or await it")
+
+
+def _raise_overflow(message: str) -> NoReturn:
+    raise LimitExceeded(message)
 
 
 def _raise_closed(title: str, reason: Exception | None) -> NoReturn:

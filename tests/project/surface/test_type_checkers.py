@@ -68,6 +68,16 @@ CORRECT = [
     ("c.topic('a', Sms).subscribe()", "api.Messages[Sms]"),
     ("c.topic('a', Sms).cursor('mail')", "api.Consumer[Sms]"),
     ("c.states()", "api.StateChanges"),
+    ("await c.value('a', Sms).cached().wait_until(lambda now: now and now.number)", "Sms | None"),
+    ("c.cached(c.map('a', Sms)).snapshot()", "tuple[folkmoot.ViewSnapshot[Sms]]"),
+    (
+        "await c.cached(c.map('a').cached(prefix='b'), c.set('s')).wait_until(all)",
+        "tuple[folkmoot.ViewSnapshot[Any], frozenset[str]]",
+    ),
+    (
+        "c.cached(c.value('v', Sms), c.group('g', Email), c.election('e', Sms)).snapshot()",
+        "tuple[Sms | None, folkmoot.ViewSnapshot[Email], folkmoot.Leader[Sms] | None]",
+    ),
 ]
 """Expressions and their types. `api` is `folkmoot` or `folkmoot.sync`, and `c` is its cluster."""
 
@@ -82,6 +92,7 @@ MISTAKES = [
     ("await c.value('a', Literal['on', 'off']).set('of')", WRONG_ARGUMENT),
     ("await c.value('a', UserId).set(5)", WRONG_ARGUMENT),
     ("await c.map('a', Email).on_change(report)", WRONG_ARGUMENT),
+    ("c.cached(c.lock('a'))", {"mypy": "call-overload", "pyright": "reportArgumentType"}),
     ("c.map('a', 'json')", NO_OVERLOAD),
     ("c.map('a', Sms(1))", NO_OVERLOAD),
 ]

@@ -1,7 +1,7 @@
 """Local views: contents, atomicity, limits and faults."""
 
-import asyncio
 import dataclasses
+import random
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -10,28 +10,13 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.client.connections import Connection
 from folkmoot.primitives.maps.view_contents import State
-from folkmoot.primitives.maps.view_follower import StateWatch
+from folkmoot.primitives.maps.view_watch import StateWatch
 from folkmoot.primitives.values.stored_values import record_codec
 from folkmoot.runtime.wakeup import Waiter
 from folkmoot.testing import simulate
 from tests.support.sampling import scaled
-
-
-@pytest.fixture
-def separate_frames(monkeypatch):
-    """Deliver each command's events at a different time, as TCP does with large values."""
-    receive, due = Connection.on_frames, {}
-
-    def trickle(connection, link, frames):
-        loop = asyncio.get_running_loop()
-        for frame in frames:
-            due[connection] = max(due.get(connection, 0), loop.time()) + 0.001
-            loop.call_at(due[connection], receive, connection, link, [frame])
-
-    monkeypatch.setattr("folkmoot.core.replica.serving.session_delivery.FRAME_BYTES", 1)
-    monkeypatch.setattr(Connection, "on_frames", trickle)
+from tests.support.separate_frames import separate_frames
 
 
 @dataclasses.dataclass(frozen=True)
@@ -127,6 +112,7 @@ def test_view_uses_a_codec_that_is_recorded_later():
             await record_codec(writer.client, "m", "bytes")
             await sim.sleep(2)
             assert view["k"] == b"4"
+            assert view.version("k") == (await writer.map("m", codec="bytes").entry("k")).version
 
     simulate(main, seed=1)
 
@@ -205,7 +191,7 @@ def test_a_view_can_wait_for_unrelated_and_future_revisions():
 
 
 @pytest.mark.heavy
-def test_oversized_view_keeps_its_contents_and_recovers():
+def test_oversized_view_raises_until_it_fits_again():
     async def main(sim):
         async with folkmoot.open() as cluster:
             table = cluster.map("m")
@@ -218,12 +204,47 @@ def test_oversized_view_keeps_its_contents_and_recovers():
             with pytest.raises(folkmoot.LimitExceeded):
                 await table.cached(max_bytes=2000)
             await sim.sleep(2)
-            assert (view, view.is_stale) == ({"a": 11}, True)
+            assert view.is_stale
+            for read in (view.snapshot, view.items, view.__len__, lambda: view.get("a")):
+                with pytest.raises(folkmoot.LimitExceeded, match="max_bytes is 2000"):
+                    read()
+            with pytest.raises(folkmoot.LimitExceeded):
+                await anext(view.snapshots())
             await table.delete("big")
             await sim.sleep(3)
             assert (view, view.is_stale, view.error) == ({"a": 0}, False, None)
 
     simulate(main, seed=1)
+
+
+async def test_a_view_has_no_size_limit_by_default(cluster, monkeypatch):
+    monkeypatch.setattr("folkmoot.primitives.maps.view_copy._ENTRY_BYTES", 1 << 40)
+    table = cluster.map("m")
+    await table.set("a", 1)
+    async with table.cached() as view:
+        await view.wait_for(await table.set("b", 2))
+        assert view == {"a": 1, "b": 2}
+
+
+async def test_every_snapshot_keeps_the_versions_of_its_keys(cluster):
+    table, rng, seen = cluster.map("m"), random.Random(1), []
+    keys = [str(number) for number in range(30)]
+    await table.set_many(dict.fromkeys(keys[:25], 0))
+    async with table.cached() as view:
+        for number in range(40):
+            await table.delete(rng.choice(keys))
+            async with cluster.transaction() as transaction:
+                for key in rng.choices(keys, k=2):
+                    transaction.do(table.set, key, number)
+            if number == 30:
+                await table.clear()
+            await view.wait_for()
+            seen.append((view.snapshot(), dict(await table.entries())))
+        for snapshot, entries in seen:
+            expected = [entries[key].version if key in entries else 0 for key in keys]
+            assert [snapshot.version(key) for key in keys] == expected
+        await view.wait_for(await table.set("new", 1, if_version=view.version("new")))
+        await table.set("new", 2, if_version=view.version("new"))
 
 
 def test_a_view_follows_a_large_write_and_a_clear():
@@ -277,7 +298,9 @@ def test_view_is_stale_until_it_has_reloaded():
     "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, scaled(3, 9)))]
 )
 @pytest.mark.rotating
-def test_transactions_are_whole_under_faults(seed, separate_frames):
+def test_transactions_are_whole_under_faults(seed, monkeypatch):
+    separate_frames(monkeypatch)
+
     async def work(sim, offset):
         async with folkmoot.open() as cluster:
             table, seen = cluster.map("m"), []
