@@ -27,7 +27,7 @@ HINTS = {
     folkmoot: {
         "__enter__ __exit__": f"{NO_BLOCK} {READERS} Callback Campaign DoubleBarrier Firing Grant "
         "Guarded HandOver Lease Lock Locks MapView Ownership Semaphore SetView Task Term "
-        "Transaction ValueView Worker",
+        "Transaction ValueView Worker CombinedView ElectionView",
         "__aenter__ __aexit__": NO_BLOCK,
     },
     folkmoot.sync: {"__enter__ __exit__": NO_BLOCK},

@@ -61,6 +61,7 @@ from folkmoot.primitives.coordination.election_machine import (
     Reign,
     Waiting,
 )
+from folkmoot.primitives.coordination.election_view import ElectionView
 from folkmoot.primitives.grants.acquire import held_by_client
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.enclosing import EnclosingGrants
@@ -739,6 +740,20 @@ class Election(Proxy, Watchable, Generic[V]):
         }
         source = ElectionMachine.leader, changes, leader
         return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
+
+    def cached(
+        self, *, timeout: Duration | None = None, follow: bool = False
+    ) -> ElectionView[Leader[V]]:
+        """Keep a live local copy of the leader, which is read without I/O.
+
+        Args:
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
+            follow: If the resource is deleted, keep the last leader until a new election exists.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return ElectionView(self._resource, partial(_leader, self._values), timeout, follow=follow)
 
     def watch_candidates(
         self, *, initial: bool = False, buffer: int | None = None, follow: bool = False

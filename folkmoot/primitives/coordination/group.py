@@ -36,6 +36,7 @@ from folkmoot.primitives.coordination.ownership import Ownership
 from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
+from folkmoot.primitives.maps.views import MapView
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values, values_of
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
@@ -280,6 +281,22 @@ class Group(Mapped[V], Watchable, Generic[V]):
             snapshot is the full membership.
         """
         return self._map.watch(initial=initial, buffer=buffer, follow=follow)
+
+    def cached(
+        self, *, max_bytes: int | None = None, timeout: Duration | None = None, follow: bool = False
+    ) -> MapView[V]:
+        """Keep a live local copy of the members' values by name, which is read without I/O.
+
+        Args:
+            max_bytes: The size limit of the copy. `None` means no limit. Beyond it, loading and
+                reading raise `LimitExceeded`.
+            timeout: Seconds allowed for the initial load. `None` uses `client.operation_timeout_s`.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return MapView(self.watch(follow=follow), max_bytes, timeout)
 
 
 class _Inbox:

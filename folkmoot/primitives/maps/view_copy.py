@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from typing import Any, NoReturn
 
 from folkmoot.client.session.events import Event
@@ -78,7 +77,7 @@ class MapCopy:
         found = await read_pages(read_page, _row_of, where, since, backlog)
         previous = None if self.has_new_codec else self._state
         self.clear()
-        await self._load(map(partial(self._split, self._versions.older), found.parts()))
+        await self._load(part.items() for part in found.parts())
         if previous is not None and previous.versions.merged() == self._versions.older:
             self._state, self._items = previous, previous.items
         return self._state_at(found.revision)
@@ -88,8 +87,7 @@ class MapCopy:
         if self.has_new_codec:
             stored, versions = self._data, self._versions
             self.clear()
-            self._versions = versions.copy()
-            await self._load(map(dict, slices(stored.items())))
+            await self._load(slices((key, (stored[key], versions.of(key))) for key in stored))
         elif any(map(self._is_affected_by, events)):
             self._items, self._versions = self._items.copy(), self._versions.copy()
         await each(slices(events), self._apply_all)
@@ -103,21 +101,17 @@ class MapCopy:
         self._state = State(self._items, revision, self._versions)
         return self._state
 
-    def _split(self, versions: dict[str, int], rows: dict[str, _Row]) -> dict[str, bytes]:
-        """Add the versions of the view's keys to `versions`, and return their encoded values."""
-        rows = {key: row for key, row in rows.items() if key in self._source.where}
-        versions.update({key: row[1] for key, row in rows.items()})
-        return {key: row[0] for key, row in rows.items()}
-
-    async def _load(self, parts: Iterable[dict[str, bytes]]) -> None:
+    async def _load(self, parts: Iterable[Iterable[tuple[str, _Row]]]) -> None:
         """Fill an empty copy in steps, yielding to the event loop between them.
 
         `_data` is filled before `_items`, so that no single step has to resize both dicts.
         """
         loaded: list[dict[str, bytes]] = []
 
-        def add_data(part: dict[str, bytes]) -> None:
-            loaded.append(part)
+        def add_data(items: Iterable[tuple[str, _Row]]) -> None:
+            rows = {key: row for key, row in items if key in self._source.where}
+            self._versions.older.update({key: row[1] for key, row in rows.items()})
+            loaded.append(part := {key: row[0] for key, row in rows.items()})
             self._bytes += sum(map(_size, part, part.values()))
             self._data.update(part)
 

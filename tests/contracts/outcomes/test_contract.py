@@ -23,7 +23,8 @@ NO_ROW = {
     "reads or waits": """Cluster.codec_of Cluster.exists Cluster.explain Cluster.find_lease
         Cluster.leases Cluster.resources Cluster.status Cluster.wait_ready Counter.wait_for
         Latch.wait Map.check Map.wait_for Value.wait_for View.wait_for Campaign.wait_elected
-        Worker.wait RateLimiter.allowance Ownership.wait QueueResults.result QueueResults.join""",
+        Worker.wait RateLimiter.allowance Ownership.wait QueueResults.result QueueResults.join
+        View.wait_until""",
     "starts or stops a client or server": "Cluster.start Cluster.close Node.stop Node.wait_stopped",
     "is a part of the row of a block, worker or campaign": """Campaign.start Campaign.close
         Campaign.resign Worker.start Worker.close Queue.run Schedule.run Grant.body_ended
