@@ -1,0 +1,37 @@
+"""Views need nothing that the previous release's servers lack."""
+
+import os
+from unittest import mock
+
+import pytest
+
+import folkmoot
+from folkmoot.cli.local.processes import local_cluster
+from tests.releases.old_processes import anyio_backend, old_environment
+from tests.releases.released import LATEST
+
+__all__ = ["anyio_backend", "old_environment"]  # fixtures
+
+pytestmark = [pytest.mark.anyio, pytest.mark.timeout(180)]
+
+
+@pytest.fixture(scope="module")
+def release():
+    return LATEST
+
+
+async def test_a_combined_view_follows_an_old_server(old_environment):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url) as cluster:
+            table, group, election = cluster.map("m"), cluster.group("g"), cluster.election("e")
+            first = await table.set("a", 1)
+            async with cluster.cached(table, group, election) as live:
+                snapshots = live.snapshots()
+                assert (await anext(snapshots))[0].version("a") == first
+                async with group.join(1, name="me"), election.lead(value="host"):
+                    second = await table.set("a", 2, if_version=first)
+                    now, members, leader = await anext(snapshots)
+                    assert (now.version("a"), members, leader.value) == (second, {"me": 1}, "host")
