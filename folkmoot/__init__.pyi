@@ -105,6 +105,7 @@ from .primitives.coordination.election import Leader as Leader
 from .primitives.coordination.election import Proclaimed as Proclaimed
 from .primitives.coordination.election import Term as Term
 from .primitives.coordination.election import Vacant as Vacant
+from .primitives.coordination.election_view import ElectionView as ElectionView
 from .primitives.coordination.group import Group as Group
 from .primitives.coordination.group import GroupMessage as GroupMessage
 from .primitives.coordination.group import Membership as Membership
@@ -150,6 +151,7 @@ from .primitives.maps.map import Resync as Resync
 from .primitives.maps.map_watch import MapChange as MapChange
 from .primitives.maps.sorted_map import SortedMap as SortedMap
 from .primitives.maps.view_contents import ViewSnapshot as ViewSnapshot
+from .primitives.maps.views import CombinedView as CombinedView
 from .primitives.maps.views import MapView as MapView
 from .primitives.maps.views import SetView as SetView
 from .primitives.maps.views import ValueView as ValueView

@@ -32,10 +32,10 @@ ORDER: dict[str, dict[str, str]] = {
     "Election": {
         "Become a candidate": "campaign run lead acquire",
         "As a candidate or leader": "proclaim resign",
-        "Observe": f"leader candidates watch_candidates {_OBSERVE}",
+        "Observe": f"leader candidates watch_candidates cached {_OBSERVE}",
         "Intervene": "promote transfer_to evict",
     },
-    "Group": {"": f"join members assign send {_OBSERVE}"},
+    "Group": {"": f"join members assign send cached {_OBSERVE}"},
     "IdGenerator": {"": "next block describe"},
     "Latch": {"": f"wait count_down count reset {_OBSERVE}"},
     "List": {
