@@ -17,6 +17,7 @@ input for that task and set its `Wakeup`. The caller of an operation waits for t
     stacks      the frames of running threads
     reloader    detects the parent process of a development server's reloader
     lazy_names  imports a package's public names on first use
+    object_paths  finds the objects of one value in another, by identity
 
 May import only `core`. Pure code must not import this package.
 """

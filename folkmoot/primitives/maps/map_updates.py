@@ -33,7 +33,7 @@ from folkmoot.primitives.maps.map_machine import (
     VALUE_TOUCH_LEVEL,
     MapMachine,
 )
-from folkmoot.primitives.values.identities import Edit
+from folkmoot.runtime.object_paths import ObjectEdit, objects_in
 
 V = TypeVar("V")
 
@@ -129,6 +129,7 @@ class MapUpdates(MapAccess[V], Generic[V]):
         attempts = integer(attempts, "attempts", 1)
         if keep_unknown is OMITTED:
             keep_unknown = self._values._codecs.is_built_in  # noqa: SLF001 - not public
+        may_have_unknown = keep_unknown and self._values._codecs.is_typed  # noqa: SLF001
         key, ttl_ms = self._key(key), time_to_live(ttl, expires_at) or KEEP
         async with turn(self._resource, key, left):
             for failures in range(1, attempts + 1):
@@ -136,7 +137,7 @@ class MapUpdates(MapAccess[V], Generic[V]):
                 found, _ = await self._read(MapMachine.entry, key, timeout=left.seconds())
                 stored, version = (None, 0) if found is None else found[:2]
                 old = None if stored is None else self._values.decode(key, stored)
-                before = self._values._objects_in(old) if keep_unknown else []  # noqa: SLF001
+                before = objects_in(old) if may_have_unknown else []
                 value = await compute(old)
                 if value is None and _is_mutable(old):
                     what = "the function returned None: return the value, even if modified in place"
@@ -154,7 +155,8 @@ class MapUpdates(MapAccess[V], Generic[V]):
                     if stored is not None or value is not None:
                         data = self._values.encode(key, value)
                     if keep_unknown and stored is not None and data is not None:
-                        data = self._values._keep_unknown(key, stored, data, Edit(before, value))  # noqa: SLF001
+                        edit = ObjectEdit(before, value)
+                        data = self._values._keep_unknown(key, stored, data, edit)  # noqa: SLF001
                     await self._store(key, stored, version, data, ttl_ms, rest)
                 except ConditionFailed:
                     await back_off(self._resource, failures, begun, left)

@@ -19,8 +19,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from folkmoot.primitives.values.identities import Edit
 from folkmoot.primitives.values.interruption import raise_interruption
+from folkmoot.primitives.values.unknown_fields import Edit
 
 _UINT8 = b"\xcc"
 

@@ -7,12 +7,25 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from copy import deepcopy
-from typing import Any
+from typing import Any, Protocol
 
-from folkmoot.primitives.values.identities import ROOT, Moves, Path
 from folkmoot.primitives.values.interruption import raise_interruption
+
+Path = tuple[Any, ...]
+"""The keys and indexes that lead to a part of plain data, after those of `ROOT`."""
+ROOT: Path = ("$",)
+Moves = Mapping[Path, Path]
+"""For an object's path in the new value, the path that it had in the stored value."""
+
+
+class Edit(Protocol):
+    """One call of a function that may change a decoded value in place."""
+
+    def moves(self, original: object, take_apart: Callable[[object], object], root: Path) -> Moves:
+        """Locate the objects that the result has kept. `original` is the argument, decoded anew."""
+        ...
 
 
 def restore_unknown(

@@ -98,11 +98,13 @@ def test_no_example_goes_untested() -> None:
         "api_gateway",
         "celery_app",
         "channels_chat",
+        "control_plane",
         "django_site",
         "fastapi_app",
         "feature_flags",
         "flask_app",
         "sqlite_mirror",
+        "test_control_plane",
         "test_withdrawals",
     }
     assert {path.stem for path in EXAMPLES.glob("*.py")} == PRINTS.keys() | elsewhere
@@ -126,6 +128,12 @@ def test_the_example_of_a_test_finds_the_bug() -> None:
     assert "AssertionError: a withdrawal is lost" in report
     seed = re.findall(r"--folkmoot-seed[= ](\d+)", report)[-1]
     assert "1 passed, 1 xfailed" in run(f"--folkmoot-seed={seed}")
+
+
+def test_the_control_plane_passes_its_own_test() -> None:
+    command = [sys.executable, "-m", "pytest", EXAMPLES / "test_control_plane.py"]
+    report = subprocess.run(command, capture_output=True, text=True, timeout=100).stdout
+    assert " 1 passed in " in report, report
 
 
 @pytest.mark.rotating

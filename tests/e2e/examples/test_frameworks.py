@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 import urllib.request
@@ -152,6 +153,30 @@ def test_fastapi_streams_its_jobs_and_stops_with_an_open_stream(start: Start) ->
         service.process.wait(30)
     assert "Application shutdown complete" in service.output
     assert service.output.count("sending the receipt for 4711") == 1
+
+
+def test_the_control_plane_moves_the_replicas_of_a_killed_worker(start: Start) -> None:
+    (port,) = free_ports(1)
+    serve = ("uvicorn", f"--port={port}", "--timeout-graceful-shutdown=1")
+    service, url = start(*serve, "examples.control_plane:app"), f"http://127.0.0.1:{port}"
+    other = start("uvicorn", "--port=0", "examples.control_plane:app")
+    until(lambda: ask(f"{url}/services/web?replicas=6", "PUT"), service)
+    with urllib.request.urlopen(f"{url}/status", timeout=60) as events:
+        states = (json.loads(line.removeprefix(b"data: ")) for line in events if line.strip())
+
+        def wait_for_workers(count):
+            for state in states:
+                owners = set(state["running"].values())
+                is_settled = len(state["running"]) == 6 and owners == set(state["workers"])
+                if is_settled and len(owners) == count and state["controller"]:
+                    return state
+            pytest.fail("the stream has ended")
+
+        wait_for_workers(2)
+        other.process.kill()
+        state = wait_for_workers(1)
+    assert state["desired"] == {"web": 6}
+    assert [state["controller"]["value"]] == state["workers"]
 
 
 @pytest.mark.rotating

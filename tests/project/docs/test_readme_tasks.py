@@ -55,8 +55,38 @@ see({1})
     "Update a value atomically": ("see({0})\nsee({0})", [5, 10]),
     "Queue a job": ("{0}\nsee(cluster.queue('emails').get())", ["ann@example.com"]),
     "Run jobs, with retries": ("send = see\n{0}\ncluster.queue('emails').put('bob')", ["bob"]),
+    "Wait for a job's result": (
+        """
+jobs = cluster.queue("jobs")
+jobs.worker(lambda job: len(job.value)).start()
+{0}
+see({1})
+""",
+        [6],
+    ),
     "Run a cron job (UTC)": ("def digest(): see('due')\n{0}", ["due"]),
     "See who is online": ("{0}; see(list({1}))\nsee(list({1}))", [["ann"], []]),
+    "Share shards among workers": (
+        """
+def index(shard, term): cluster.set("indexed").add(shard)
+{0}; see(cluster.set("indexed").cached().wait_until(lambda now: len(now) == 2, timeout=30))
+""",
+        [{"eu", "us"}],
+    ),
+    "React to the state of several resources": (
+        """
+desired, running = cluster.map("desired"), cluster.map("running")
+desired.set("web", 3)
+def reconcile():
+    see((dict(wanted), dict(actual)))
+    if wanted == actual: raise StopIteration
+    running.set_many(wanted)
+try:
+    {0}; reconcile()
+except StopIteration: pass
+""",
+        [({"web": 3}, {}), ({"web": 3}, {"web": 3})],
+    ),
     "Wait for a rate limit": ("{0}\nsee([one.name for one in cluster.resources()])", [["api"]]),
 }
 

@@ -36,9 +36,8 @@ COMMANDS = {
 def test_errors_while_waiting(monkeypatch, name, failures, wait, retried_by):
     cluster, options, run = MagicMock(), Mock(), AsyncMock(return_value=0)
     cluster.client.sleep, cluster.client.random.random = AsyncMock(), lambda: 0.5
-    obtain = AsyncMock(
-        side_effect=[*(one("failed") for one in failures), MagicMock(value=b"job", token=1)]
-    )
+    held = MagicMock(value=b"job", token=1, keeps_result=False)
+    obtain = AsyncMock(side_effect=[*(one("failed") for one in failures), held])
     cluster.lock().hold().__aenter__ = cluster.election().lead().__aenter__ = obtain
     monkeypatch.setattr(JobLoop, "obtain", obtain)
 

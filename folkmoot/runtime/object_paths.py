@@ -1,6 +1,6 @@
 """Finds where the objects that `modify()` passed to its function are in the function's result.
 
-Pure: no I/O, no clock, no randomness.
+It identifies objects by their addresses, so pure code receives its results through a parameter.
 """
 
 from __future__ import annotations
@@ -11,39 +11,38 @@ from itertools import repeat
 from typing import Any, NamedTuple
 
 Path = tuple[Any, ...]
-"""The keys and indexes that lead to a part of plain data, after those of `ROOT`."""
-ROOT: Path = ("$",)
-Moves = Mapping[Path, Path]
-"""For an object's path in the new value, the path that it had in the stored value."""
+"""The keys and indexes that lead to a part of plain data."""
 
 _LEAVES = frozenset({int, float, str, bool, bytes, type(None)})
 
 
-class Edit(NamedTuple):
+class ObjectEdit(NamedTuple):
     """One call of a function that may change a decoded value in place."""
 
     before: Sequence[object]
     """The `objects_in` the function's argument, collected before the call."""
     result: object
 
-    def moves(self, original: object, take_apart: Callable[[object], object]) -> Moves:
+    def moves(
+        self, original: object, take_apart: Callable[[object], object], root: Path
+    ) -> dict[Path, Path]:
         """Locate the objects that the result has kept. `original` is the argument, decoded anew."""
-        paths = [path for path, _ in _walk(original, take_apart(original))]
+        paths = [path for path, _ in _walk(original, take_apart(original), root)]
         if len(paths) != len(self.before):
             return {}
         counts = Counter(map(id, self.before))  # a shared object has no single origin
         origins = dict(zip(map(id, self.before), paths, strict=True))
-        found = _walk(self.result, take_apart(self.result))
+        found = _walk(self.result, take_apart(self.result), root)
         return {path: origins[id(one)] for path, one in found if counts[id(one)] == 1}
 
 
 def objects_in(value: object) -> list[object]:
     """Return a value's records and containers, in an order that all its copies share."""
-    return [one for _, one in _walk(value, None)]
+    return [one for _, one in _walk(value, None, ())]
 
 
 def _walk(
-    value: Any, data: Any, path: Path = ROOT, above: tuple[int, ...] = ()
+    value: Any, data: Any, path: Path, above: tuple[int, ...] = ()
 ) -> Iterator[tuple[Path, object]]:
     """Yield each record and container with its path in `data`, the plain form of `value`."""
     if getattr(type(value), "__pydantic_root_model__", False):
