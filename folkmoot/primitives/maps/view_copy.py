@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from operator import itemgetter
 from typing import Any, NoReturn
 
 from folkmoot.client.session.events import Event
@@ -24,6 +25,10 @@ _Row = tuple[bytes, int]
 
 def _size(key: str, data: bytes) -> int:
     return len(key) + len(data) + _ENTRY_BYTES
+
+
+def _total_size(keys: Collection[str], data: Iterable[bytes]) -> int:
+    return sum(map(len, keys)) + sum(map(len, data)) + _ENTRY_BYTES * len(keys)
 
 
 def _row_of(event: Event) -> _Row:
@@ -69,10 +74,10 @@ class MapCopy:
             (keys, rows, more), index = await read_after(
                 backlog.resource, since, MapMachine.folkmoot_entry_page, *args
             )
-            page = {key: (row[0], row[1]) for key, row in zip(keys, rows, strict=True)}
-            loaded += sum(_size(key, row[0]) for key, row in page.items())
+            loaded += _total_size(keys, map(itemgetter(0), rows))
             self._check(loaded)
-            return page.items(), next_start(keys, more), index
+            page = zip(keys, map(itemgetter(0, 1), rows), strict=True)
+            return page, next_start(keys, more), index
 
         found = await read_pages(read_page, _row_of, where, since, backlog)
         previous = None if self.has_new_codec else self._state
@@ -109,11 +114,14 @@ class MapCopy:
         loaded: list[dict[str, bytes]] = []
 
         def add_data(items: Iterable[tuple[str, _Row]]) -> None:
-            rows = {key: row for key, row in items if key in self._source.where}
-            self._versions.older.update({key: row[1] for key, row in rows.items()})
-            loaded.append(part := {key: row[0] for key, row in rows.items()})
-            self._bytes += sum(map(_size, part, part.values()))
+            where, versions = self._source.where, self._versions.older
+            part: dict[str, bytes] = {}
+            for key, row in items:
+                if key in where:
+                    part[key], versions[key] = row
+            self._bytes += _total_size(part, part.values())
             self._data.update(part)
+            loaded.append(part)
 
         def add_items(part: dict[str, bytes]) -> None:
             self._items.update(dict.fromkeys(part, Encoded(part, self._source.values)))
