@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import tzinfo
 from typing import (
     TYPE_CHECKING,
@@ -16,6 +16,7 @@ from typing import (
 from folkmoot.api.calendar_windows import Calendar
 from folkmoot.api.occurrences import Clock, Cron, Every
 from folkmoot.client.client import Client, ResourceHandle
+from folkmoot.client.session.resources import check_name
 from folkmoot.core.errors import (
     UsageError,
 )
@@ -42,6 +43,7 @@ from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.value import Value
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.locking.pool import TURN_SUFFIX, Pool, checked_slots
 from folkmoot.primitives.locking.rate_limiter import RateLimiter, quota_config
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
 from folkmoot.primitives.locking.semaphore import Semaphore
@@ -145,6 +147,21 @@ class ClusterPrimitives:
         """
         config = to_stored(SemaphoreMachine, permits=permits)
         return Semaphore(self._builtin(name, "semaphore", config=config))
+
+    def pool(self, name: str, slots: Iterable[V]) -> Pool[V]:
+        """Return the named pool, which lends each of its slots to one holder at a time.
+
+        Args:
+            name: The prefix of the names of the pool's locks.
+            slots: The strings or integers that this object chooses from, such as GPUs or ports.
+                Other clients may pass other lists.
+
+        Raises:
+            UsageError: `slots` is empty, repeats a slot, or has one of another type.
+            LimitExceeded: There are more than 10,000 slots.
+        """
+        check_name(name, self._client.limits.name_bytes_max)
+        return Pool(self._builtin(name + TURN_SUFFIX, "lock"), checked_slots(name, slots))
 
     @overload
     def election(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from types import FrameType
 from typing import TypeVar, cast
@@ -56,7 +56,7 @@ class Holder(Guard):
     def lost(self) -> Lost:
         """The event that tells the thread to stop. Most grants never need one."""
         if self._lost is None:  # `setdefault` makes the thread and the event loop agree on one
-            vars(self).setdefault("_lost", Lost(partial(_is_lost, self._grant, self.process)))
+            vars(self).setdefault("_lost", Lost(partial(is_lost, [self._grant], self.process)))
         return cast("Lost", self._lost)
 
     @property
@@ -245,5 +245,6 @@ class Holder(Guard):
         return frozenset(() if (block := self.block) is None else block.calls)
 
 
-def _is_lost(grant: Grant, process: object) -> bool:
-    return process is not this_process() or grant.error_of_loss() is not None
+def is_lost(grants: Iterable[Grant], process: object) -> bool:
+    """Return whether one of the grants is lost, or this is a forked child of `process`."""
+    return process is not this_process() or any(one.error_of_loss() for one in grants)

@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 from tests.contracts.grants.runtimes import result
 
+SLOT_SUFFIX = "/slots/s"
+"""With this ending, a cell's lock is that of a pool's slot."""
+
 
 class Way(NamedTuple):
     methods: str
@@ -48,6 +51,11 @@ async def entered_later(h):
 
 async def several(h):
     await h.runtime.within(h.cluster.locks(h.name, f"{h.name}+"), lambda held: h.work(held[h.name]))
+
+
+def two_slots(h):
+    """The cell's slot comes first, because a fence that was saved earlier covers only that one."""
+    return h.cluster.pool(h.name.removesuffix(SLOT_SUFFIX), ["s", "other"]).hold(2)
 
 
 async def discarded(h):
@@ -193,6 +201,7 @@ FORMS = {
         ),
         Way("Election.acquire", "election", bare(lambda h: h.resource.acquire())),
     ],
+    "slots": [Way("Pool.hold", "lock", block(two_slots))],
     "discarded": [Way("Lock.acquire", "lock", discarded)],
     "decorator": [Way("Cluster.exclusive", "lock", decorated)],
     "mutex": [

@@ -77,6 +77,8 @@ BY_FORM = [
     # A job is done once, and is not handed over.
     ({"kind": "queue", "ending": _NORMAL}, {"next": BLOCKED}),
     ({"form": "job worker pool", "ending": "hand-over"}, {"next": AFTER}),
+    # Nor is a pool's slot.
+    ({"form": "slots", "ending": "hand-over"}, {"next": AFTER}),
     # A cleanup can acquire, except during a hand-over, which refuses at once.
     ({"cleanup": "lock task thread condition", "ending": "hand-over"}, {"cleanup": "ClosedError"}),
     # Without a shield, a cleanup can await only on asyncio, and only while the grant is held.

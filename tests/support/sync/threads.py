@@ -43,6 +43,8 @@ COUNTERPARTS: dict[type, type] = {
     folkmoot.sync.Term: folkmoot.Term,
     folkmoot.sync.Task: folkmoot.Task,
     folkmoot.sync.Firing: folkmoot.Firing,
+    folkmoot.sync.Pool: folkmoot.Pool,
+    folkmoot.sync.SlotGrant: folkmoot.SlotGrant,
     folkmoot.sync.Locks: Locks,
     folkmoot.sync.Guarded: Guarded,
     folkmoot.sync.Watch: Watch,

@@ -81,6 +81,44 @@ def test_a_waiter_names_a_silent_holder_once(kind, caplog, path):  # noqa: F811
     passed(path)
 
 
+def hold_slots(cluster):
+    return within(cluster.pool("x", ["a", "b"]).hold(2))
+
+
+def test_a_waiter_names_the_silent_holder_of_each_slot(caplog):
+    async def observer(simulation):
+        simulation.pause("holder", 1000)
+        await anyio.sleep(40)
+        first, second = reports(caplog)
+        assert "'x/slots/a', whose holder 'process' (session " in first
+        assert "'x/slots/b'" in second
+        assert TTL in first
+
+    run(hold_slots, hold_slots, observer)
+
+
+@pytest.mark.parametrize("delay_ms", range(0, 24, 2))
+def test_process_that_stops_during_its_request_does_not_block_other_slots(delay_ms):
+    async def stopped(simulation):
+        async with connect("process") as cluster:
+            await cluster.pool("x", ["a"]).hold().obtain()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(within, cluster.pool("x", ["a"]).hold())
+                await anyio.sleep(delay_ms / 1000)
+                simulation.pause("stopped", 1000)
+
+    async def other():
+        async with connect("process") as cluster, cluster.pool("x", ["b"]).hold(timeout=20) as held:
+            return held.slot
+
+    async def main(simulation):
+        simulation.start(stopped, simulation, name="stopped")
+        await anyio.sleep(4)
+        assert await simulation.start(other, name="other") == "b"
+
+    simulate(main, seed=1)
+
+
 def test_a_standby_logs_each_long_stall_but_no_short_one(caplog):
     async def observer(simulation):
         for pause_s, count in (25, 0), (40, 1), (25, 1), (40, 2):
