@@ -22,12 +22,14 @@ RETURNED = [Consumer, Guarded, Locks, Membership, Messages, Registration, StateC
 """Classes whose objects the async API returns, whether or not `folkmoot` exports them."""
 
 READERS = "Consumer Messages StateChanges Watch"
-NO_BLOCK = "Barrier Election Group Latch Queue RateLimiter ReadWriteLock Registry Schedule Topic"
+NO_BLOCK = (
+    "Barrier Election Group Latch Pool Queue RateLimiter ReadWriteLock Registry Schedule Topic"
+)
 HINTS = {
     folkmoot: {
         "__enter__ __exit__": f"{NO_BLOCK} {READERS} Callback Campaign DoubleBarrier Firing Grant "
         "Guarded HandOver Lease Lock Locks MapView Ownership Semaphore SetView Task Term "
-        "Transaction ValueView Worker CombinedView ElectionView",
+        "Transaction ValueView Worker CombinedView ElectionView SlotGrant",
         "__aenter__ __aexit__": NO_BLOCK,
     },
     folkmoot.sync: {"__enter__ __exit__": NO_BLOCK},

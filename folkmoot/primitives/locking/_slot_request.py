@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from random import Random
 from typing import Any
 
 import attrs
@@ -156,7 +155,7 @@ class SlotRequest:
     async def _join_queues(self, turn: Grant, granted: _Granted) -> None:
         slots = list(self.slots)
         if len(slots) > LIST_ORDER_SLOTS:
-            Random(turn.token).shuffle(slots)
+            claim_of(turn).client.random.shuffle(slots)
         size = self.count
         while slots and not granted.done:
             batch, slots, size = slots[:size], slots[size:], 4 * size

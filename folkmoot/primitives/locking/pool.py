@@ -147,7 +147,7 @@ class SlotGrant(Grant, Generic[V]):
         return ", ".join(one._subject for one in self._parts.values())  # noqa: SLF001
 
 
-@refuses_with("async with pool.hold() as held:")
+@refuses_with("async with pool.hold() as held:", and_async=True)
 class Pool(Proxy, Generic[V]):
     """A pool of named slots, such as GPUs, ports or worker IDs, each with one holder at a time.
 

@@ -179,7 +179,8 @@ class Holder:
                 self.journal.note("told")
                 return True
             # Ctrl-C reaches the main program, not the functions that run in the background.
-            is_main = self.cell.form != "campaign" and self.cell[:2] != ("pool", "interrupt")
+            is_background = self.cell.form in ("pool", "shard") and self.cell.ending == "interrupt"
+            is_main = self.cell.form != "campaign" and not is_background
             return is_finished and is_main and self.is_finished()
 
         self.journal.note("holding")

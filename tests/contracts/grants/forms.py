@@ -13,6 +13,8 @@ from tests.contracts.grants.runtimes import result
 
 SLOT_SUFFIX = "/slots/s"
 """With this ending, a cell's lock is that of a pool's slot."""
+SHARD_SUFFIX = "/shards/s"
+"""With this ending, a cell's election is that of a group's shard."""
 
 
 class Way(NamedTuple):
@@ -156,6 +158,22 @@ async def background_worker(h):
     await h.runtime.within(h.resource.worker(h.runtime.function(function), grace=0.2), serve)
 
 
+async def shard_owner(h):
+    async def function(_, term):
+        if "holding" not in h.journal:
+            await h.work(term)
+
+    async def serve(_):
+        await h.runtime.until(
+            h.is_finished if h.cell.ending == "interrupt" else lambda: "write" in h.journal
+        )
+
+    async def as_member(me):
+        await h.runtime.within(me.own(["s"], h.runtime.function(function)), serve)
+
+    await h.runtime.within(h.cluster.group(h.name.removesuffix(SHARD_SUFFIX)).join(None), as_member)
+
+
 async def copied(h):
     pickled = pickle.dumps(h.resource)
     lock, sibling = pickle.loads(pickled), pickle.loads(pickled)
@@ -229,5 +247,6 @@ FORMS = {
         Way("Queue.worker", "queue", background_worker),
         Way("Schedule.worker", "schedule", background_worker),
     ],
+    "shard": [Way("Membership.own", "election", shard_owner)],
     "copy": [Way("Lock.__enter__", "lock", copied)],
 }

@@ -73,7 +73,7 @@ BY_FORM = [
     ({"form": "run worker", "ending": "expiry eviction"}, {"error": None}),
     ({"form": "run worker", "ending": "deletion"}, {"error": "ResourceDeleted"}),
     # A background worker has no caller to raise to.
-    ({"form": "pool", "ending": f"{_STOP} {_LOSS}"}, {"error": None}),
+    ({"form": "pool shard", "ending": f"{_STOP} {_LOSS}"}, {"error": None}),
     # A job is done once, and is not handed over.
     ({"kind": "queue", "ending": _NORMAL}, {"next": BLOCKED}),
     ({"form": "job worker pool", "ending": "hand-over"}, {"next": AFTER}),

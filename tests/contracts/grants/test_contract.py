@@ -30,7 +30,7 @@ from tests.contracts.grants.application import (
     resource_of,
 )
 from tests.contracts.grants.cleanups import CLEANUPS
-from tests.contracts.grants.forms import FORMS, SLOT_SUFFIX
+from tests.contracts.grants.forms import FORMS, SHARD_SUFFIX, SLOT_SUFFIX
 from tests.contracts.grants.runtimes import Threads, drive
 from tests.contracts.grants.table import AFTER, AT_ONCE, BLOCKED, HEIR, LEASE, Outcome
 from tests.support.sampling import rotating_cells
@@ -129,7 +129,7 @@ class Observer:
 
     def __init__(self, cell, url, journal, stack):
         self.cell, self.url, self.journal, self.stack = cell, url, journal, stack
-        self.name = uuid4().hex + (SLOT_SUFFIX if cell.form == "slots" else "")
+        self.name = uuid4().hex + {"slots": SLOT_SUFFIX, "shard": SHARD_SUFFIX}.get(cell.form, "")
 
     def open(self):
         return self.stack.enter_context(folkmoot.sync.open(self.url))

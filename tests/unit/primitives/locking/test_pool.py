@@ -249,6 +249,7 @@ async def test_bad_arguments_are_refused(cluster):
 
 @pytest.mark.slow
 async def test_large_pool_asks_for_few_slots_and_finds_the_last(cluster):
+    cluster.client.random.seed(1)
     pool = cluster.pool("ids", range(1000))
     held = [await pool.hold().obtain() for _ in range(20)]
     assert len(await cluster.resources(prefix="ids/slots/")) < 40
