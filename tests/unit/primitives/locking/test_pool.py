@@ -76,6 +76,23 @@ async def test_requests_with_opposite_lists_do_not_deadlock(cluster):
     assert len(log) == 18
 
 
+async def test_simultaneous_requests_have_the_same_order_in_every_queue(cluster):
+    holder = await cluster.pool("gpus", GPUS).hold(3).obtain()
+
+    async def wait(slots):
+        async with cluster.pool("gpus", slots).hold(label="".join(slots)):
+            pass
+
+    async with anyio.create_task_group() as tasks:
+        for slots in itertools.permutations(GPUS):
+            tasks.start_soon(wait, slots)
+        await anyio.sleep(1)
+        locks = [await cluster.lock(f"gpus/slots/{slot}").describe() for slot in GPUS]
+        await holder.release()
+    (order,) = {tuple(one.label for one in lock.waiters) for lock in locks}
+    assert len(order) == 6
+
+
 async def test_waiter_does_not_delay_a_request_for_other_slots(cluster):
     old, new, log = cluster.pool("gpus", ["a"]), cluster.pool("gpus", ["a", "b"]), []
     async with anyio.create_task_group() as tasks:
