@@ -111,6 +111,7 @@ nav:
       - primitives/lock.md
       - primitives/read_write_lock.md
       - primitives/semaphore.md
+      - primitives/pool.md
       - primitives/rate_limiter.md
       - primitives/election.md
       - primitives/group.md

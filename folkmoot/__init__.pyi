@@ -138,6 +138,9 @@ from .primitives.locking.lock import LockChange as LockChange
 from .primitives.locking.lock import Lost as Lost
 from .primitives.locking.lock import Released as Released
 from .primitives.locking.locks import Locks as Locks
+from .primitives.locking.pool import Pool as Pool
+from .primitives.locking.pool import PoolDescription as PoolDescription
+from .primitives.locking.pool import SlotGrant as SlotGrant
 from .primitives.locking.rate_limiter import RateLimiter as RateLimiter
 from .primitives.locking.read_write_lock import ReadWriteLock as ReadWriteLock
 from .primitives.locking.semaphore import Semaphore as Semaphore

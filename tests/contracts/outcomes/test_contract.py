@@ -26,6 +26,7 @@ NO_ROW = {
         Worker.wait RateLimiter.allowance Ownership.wait QueueResults.result QueueResults.join
         View.wait_until""",
     "starts or stops a client or server": "Cluster.start Cluster.close Node.stop Node.wait_stopped",
+    "repeats a lock's call for each slot": "Pool.extend SlotGrant.release",
     "is a part of the row of a block, worker or campaign": """Campaign.start Campaign.close
         Campaign.resign Worker.start Worker.close Queue.run Schedule.run Grant.body_ended
         Guarded.obtain Task.body_ended Task.load

@@ -73,6 +73,10 @@ def index(shard, term): cluster.set("indexed").add(shard)
 """,
         [{"eu", "us"}],
     ),
+    "Borrow a GPU or a port": (
+        "def inner():\n    {0}; see({1})\n{0}; see({1}); inner()",
+        ["cuda:0", "cuda:1"],
+    ),
     "React to the state of several resources": (
         """
 desired, running = cluster.map("desired"), cluster.map("running")
