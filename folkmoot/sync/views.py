@@ -87,8 +87,7 @@ class _Connector:
     async def next_state(self, last: State | None, deadline: Deadline = NO_DEADLINE) -> State:
         """Load the view in this process if necessary, and wait as `Follower.next_state` does."""
         process, client = thread.this_process(), self.cluster.session().cluster.client
-        message = f"{self.title} did not satisfy the predicate within the timeout"
-        with views.step_timeout(deadline, last).limit(message, client):
+        with views.limit_step(self.title, deadline, last, client):
             await self._join_load(process)
             self.check_not_closed()
             return await self._followers[process].next_state(last)

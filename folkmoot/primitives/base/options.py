@@ -78,7 +78,7 @@ def is_owned(owned: object) -> bool:
     if type(flag := plain_scalar(owned)) is not bool:
         raise UsageError(
             f"owned={owned!r}: expected True or False. True ties the data to this client's "
-            "session; to end it together with a grant, give both the same lease="
+            "session; to end it together with a grant, give both the same lease=, and revoke that"
         )
     return flag
 

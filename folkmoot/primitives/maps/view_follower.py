@@ -11,7 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from folkmoot.client.background import report_end, starting
 from folkmoot.client.deadline import NO_DEADLINE, Deadline, Retry
-from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
+from folkmoot.core.errors import ClosedError, LimitExceeded, PermissionDenied, UsageError
 from folkmoot.core.types import ConnectionState, Consistency, Duration, integer, seconds
 from folkmoot.primitives.maps.view_contents import Deferred, State
 from folkmoot.primitives.maps.view_watch import CombinedWatch, StateWatch
@@ -129,24 +129,25 @@ class Follower:
     async def next_state(self, last: State | None) -> State:
         """Wait until the contents differ from `last`, and include this client's own writes.
 
-        Without `last`, wait until they include every committed write. This continues through
-        outages, and raises only what a read of the view would, or a query's lasting error.
+        Without `last`, or if the view is stale, wait until they include every committed write.
+        This continues through outages, and raises only what a read of the view would, or a query's
+        lasting error.
         """
         await checkpoint()
         while last is not None and self.state.items is last.items:
             await self._next_update()
-        revision = await self._revision_to_include(is_first=last is None)
+        revision = await self._revision_to_include(needs_all=last is None or self.is_stale)
         while self.state.revision < revision:
             self._watch.advance()
             await self._next_update()
         return self.state.resolve()
 
-    async def _revision_to_include(self, *, is_first: bool) -> int:
+    async def _revision_to_include(self, *, needs_all: bool) -> int:
         core = self._client.core
         revision = max(self.state.revision, core.traffic.seen_index)
         # A write whose caller gave up may still be applied. A sequential read waits for it.
-        if is_first or core.pipeline.outbox or core.pipeline.in_flight:
-            how = Consistency.LINEARIZABLE if is_first else Consistency.SEQUENTIAL
+        if needs_all or core.pipeline.outbox or core.pipeline.in_flight:
+            how = Consistency.LINEARIZABLE if needs_all else Consistency.SEQUENTIAL
             self._askers[asking := Asking()] = None
             try:
                 with asking.until_closed():
@@ -222,11 +223,13 @@ class Follower:
             await anyio.sleep(_CODEC_CHECK_S)
 
     def _fail(self, error: Exception) -> None:
-        # An outage ends, but contents that have outgrown the view may never fit again.
-        overflow = next((copy.overflow for copy in self._watch.copies if copy.overflow), "")
-        self._update(
-            Deferred(partial(_raise_overflow, overflow)) if overflow else self.state, error
-        )
+        """Keep the last contents through an outage, but not after an error that may never end."""
+        state = self.state
+        if overflow := next((copy.overflow for copy in self._watch.copies if copy.overflow), ""):
+            state = Deferred(partial(_raise_new, LimitExceeded, overflow))
+        elif isinstance(error, PermissionDenied):
+            state = Deferred(partial(_raise_new, PermissionDenied, str(error)))
+        self._update(state, error)
 
     def _update(self, state: State | Deferred, error: Exception | None = None) -> None:
         self._listen(None if self._is_closed else self._watch.resource)
@@ -252,8 +255,8 @@ def _raise_not_loaded(title: str) -> NoReturn:
     raise UsageError(f"{title} is not loaded: use `async with ... as view`, or await it")
 
 
-def _raise_overflow(message: str) -> NoReturn:
-    raise LimitExceeded(message)
+def _raise_new(kind: type[Exception], message: str) -> NoReturn:
+    raise kind(message)
 
 
 def _raise_closed(title: str, reason: Exception | None) -> NoReturn:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeAlias, TypeVar, TypeVarTuple
 
@@ -47,9 +48,14 @@ def is_satisfied(predicate: Callable[[S], object], snapshot: S) -> bool:
     return bool(result)
 
 
-def step_timeout(deadline: Deadline, last: State | None) -> Deadline:
-    """Return the deadline for one snapshot of `wait_until()`, so that `timeout=0` checks once."""
-    return Deadline(deadline.seconds(LAST_ANSWER_S)) if last is None else deadline
+def limit_step(
+    title: str, deadline: Deadline, last: State | None, client: Client
+) -> AbstractContextManager[None]:
+    """Limit the wait for one snapshot of `wait_until()`. Even `timeout=0` allows the first."""
+    if last is not None:
+        return deadline.limit(f"{title} did not satisfy the predicate within the timeout", client)
+    message = f"{title} was stale until the timeout, so the predicate was never called"
+    return Deadline(deadline.seconds(LAST_ANSWER_S)).limit(message, client)
 
 
 class Snapshots(Generic[S_co]):
@@ -143,9 +149,8 @@ class View(Contents[S_co]):
         """
         check_callback(predicate)
         deadline, state = Deadline(timeout), None
-        message = f"{self!r} did not satisfy the predicate within the timeout"
         while True:
-            with step_timeout(deadline, state).limit(message, self._watch.resource.client):
+            with limit_step(repr(self), deadline, state, self._watch.resource.client):
                 state = await self._follower.next_state(state)
             if is_satisfied(predicate, snapshot := self._freeze(state)):
                 return snapshot

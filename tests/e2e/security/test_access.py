@@ -77,6 +77,25 @@ async def test_rules_and_a_watch_whose_right_is_taken_away(cluster: LocalCluster
     assert ("session ended", "client/billing", "rights revoked") in found
 
 
+async def test_a_view_raises_while_its_right_is_taken_away(cluster: LocalCluster) -> None:
+    say(cluster, "access allow viewer flags write")
+    async with client(cluster, "viewer") as viewer, viewer.map("flags").cached() as view:
+        await viewer.map("flags").set("beta", True)
+        snapshots = view.snapshots()
+        await anext(snapshots)
+        await anyio.to_thread.run_sync(say, cluster, "access deny viewer flags read")
+        with pytest.raises(folkmoot.PermissionDenied), anyio.fail_after(20):
+            await anext(snapshots)
+        with pytest.raises(folkmoot.PermissionDenied):
+            view.get("beta")
+        await anyio.to_thread.run_sync(say, cluster, "access remove viewer flags read")
+        await anyio.to_thread.run_sync(say, cluster, "access allow viewer flags read")
+        with anyio.fail_after(40):
+            while view.is_stale:  # noqa: ASYNC110 - reads raise until then
+                await anyio.sleep(0.05)
+        assert view == {"beta": True}
+
+
 async def test_a_token_and_no_secret_in_any_output(cluster: LocalCluster) -> None:
     token = say(cluster, "token issue cron")
     say(cluster, "access allow cron reports write")

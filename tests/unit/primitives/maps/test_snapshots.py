@@ -273,6 +273,28 @@ def test_an_outage_is_reported_and_causes_no_round_by_itself():
     simulate(main, seed=1)
 
 
+def test_a_change_from_before_an_outage_is_not_yielded_during_it():
+    async def follow(sim):
+        async with folkmoot.open() as cluster, cluster.map("m").cached() as view:
+            snapshots = view.snapshots()
+            await anext(snapshots)
+            await view.wait_for(await cluster.map("m").set("a", 1))
+            sim.partition("reader", seconds=60)
+            await sim.sleep(30)
+            with pytest.raises(folkmoot.OperationTimeout, match="predicate was never called"):
+                await view.wait_until(lambda now: True, timeout=2)
+            assert await anext(snapshots) == {"a": 2}
+
+    async def main(sim):
+        process = sim.start(follow, sim, name="reader")
+        await sim.sleep(10)
+        async with folkmoot.open() as cluster:
+            await cluster.map("m").set("a", 2)
+        await process
+
+    simulate(main, seed=1)
+
+
 def check_snapshots_under_faults(seed):
     """Writers keep three resources equal, while readers check each snapshot and the final one."""
     rng, rounds = random.Random(seed), []
