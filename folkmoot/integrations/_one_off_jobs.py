@@ -17,21 +17,32 @@ from folkmoot.runtime.stacks import local_of, own_stack
 
 
 def refuse_one_off_jobs(scheduler: Any) -> None:
-    """Check each job that is added after the scheduler has started."""
-    add = scheduler._real_add_job  # noqa: SLF001
+    """Check each job that is added or gets another trigger after the scheduler has started."""
+    add, modify = scheduler._real_add_job, scheduler.modify_job  # noqa: SLF001
 
     def checked_add(job: Any, alias: str, replace_existing: bool) -> None:
-        is_private = not may_be_shared(scheduler._jobstores.get(alias))  # noqa: SLF001
-        is_late_one_off = scheduler.running and isinstance(job.trigger, DateTrigger)
-        if is_late_one_off and is_private and not _is_in_job_of(scheduler):
-            raise UsageError(
-                f"the one-off job {job.name!r} would exist only in this process, and never run "
-                "unless it leads: use a queue's put(delay=), or a shared job store such as "
-                "SQLAlchemyJobStore. If every process adds it at startup, add it before only_one()"
-            )
+        _check(scheduler, job, alias, job.trigger)
         add(job, alias, replace_existing)
 
-    scheduler._real_add_job = checked_add  # noqa: SLF001
+    def checked_modify(job_id: str, jobstore: str | None = None, **changes: Any) -> Any:
+        if "trigger" in changes:
+            with scheduler._jobstores_lock:  # noqa: SLF001
+                job, alias = scheduler._lookup_job(job_id, jobstore)  # noqa: SLF001
+            _check(scheduler, job, alias, changes["trigger"])
+        return modify(job_id, jobstore, **changes)
+
+    scheduler._real_add_job, scheduler.modify_job = checked_add, checked_modify  # noqa: SLF001
+
+
+def _check(scheduler: Any, job: Any, alias: str, trigger: object) -> None:
+    is_private = not may_be_shared(scheduler._jobstores.get(alias))  # noqa: SLF001
+    is_late_one_off = scheduler.running and isinstance(trigger, DateTrigger)
+    if is_late_one_off and is_private and not _is_in_job_of(scheduler):
+        raise UsageError(
+            f"the one-off job {job.name!r} would exist only in this process, and never run "
+            "unless it leads: use a queue's put(delay=), or a shared job store such as "
+            "SQLAlchemyJobStore. If every process adds it at startup, add it before only_one()"
+        )
 
 
 def _is_in_job_of(scheduler: Any) -> bool:

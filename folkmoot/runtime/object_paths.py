@@ -23,17 +23,29 @@ class ObjectEdit(NamedTuple):
     """The `objects_in` the function's argument, collected before the call."""
     result: object
 
-    def moves(
+    def locate(
         self, original: object, take_apart: Callable[[object], object], root: Path
-    ) -> dict[Path, Path]:
-        """Locate the objects that the result has kept. `original` is the argument, decoded anew."""
-        paths = [path for path, _ in _walk(original, take_apart(original), root)]
-        if len(paths) != len(self.before):
-            return {}
+    ) -> tuple[dict[Path, Path], dict[Path, set[Path]]]:
+        """Return the former paths of the result's kept objects, and those of its copies.
+
+        `original` is the argument, decoded anew. A copy is a new object that shares a part with an
+        old one. Parts that both decodings share, such as small integers and defaults, do not count.
+        """
+        twins = [*_walk(original, take_apart(original), root)]
+        if len(twins) != len(self.before):
+            return {}, {}
         counts = Counter(map(id, self.before))  # a shared object has no single origin
-        origins = dict(zip(map(id, self.before), paths, strict=True))
-        found = _walk(self.result, take_apart(self.result), root)
-        return {path: origins[id(one)] for path, one in found if counts[id(one)] == 1}
+        origins, holders = {}, {}
+        for one, (path, twin) in zip(self.before, twins, strict=True):
+            origins[id(one)] = path
+            holders |= dict.fromkeys(_part_ids(one) - _part_ids(twin), path)
+        moves, copies = {}, {}
+        for path, one in _walk(self.result, take_apart(self.result), root):
+            if counts[id(one)] == 1:
+                moves[path] = origins[id(one)]
+            else:
+                copies[path] = {holders[part] for part in _part_ids(one) & holders.keys()}
+        return moves, copies
 
 
 def objects_in(value: object) -> list[object]:
@@ -65,6 +77,10 @@ def _parts(value: Any, data: Any) -> Iterator[tuple[Any, object]] | None:
         return ((key if type(key) is str else other, part) for (key, part), other in pairs)
     names = _field_names(type(value))
     return ((name, getattr(value, name, None)) for name in names) if names else None
+
+
+def _part_ids(value: object) -> set[int]:
+    return {id(part) for _, part in _parts(value, None) or ()}
 
 
 def _field_names(kind: Any) -> list[str]:

@@ -127,12 +127,12 @@ class Background(Generic[L]):
         if self._run is None and not self._is_closed and self._policy.allows_this_process():
             new = Run(loop or self._new_loop(), Lost())
             # Another thread may have started the work since the check above.
-            if self._runs.setdefault(this_process(), new) is new:
+            if self._runs.setdefault(process := this_process(), new) is new:
                 REGISTRY[self] = None
                 if self._policy.after_fork is not AfterFork.NOTHING:
                     self._watch_forks(may_start=False)
                 check = self._prepare_exit(new.loop)
-                if not start_thread(partial(self._main, new, check), self._thread_name):
+                if not start_thread(partial(self._main, process, new, check), self._thread_name):
                     self._end_unstarted(new)
         return run.loop if (run := self._run) else None
 
@@ -221,8 +221,12 @@ class Background(Generic[L]):
                 REGISTRY[self] = None
                 logger.error("%r cannot start: %s", self, error)
 
-    def _main(self, run: Run[L], check: Callable[[], Awaitable[None]] | None) -> None:
-        loop, process = run.loop, this_process()
+    def _main(
+        self, process: object, run: Run[L], check: Callable[[], Awaitable[None]] | None
+    ) -> None:
+        if process is not this_process():
+            return  # a fork has inherited this greenlet before it began
+        loop = run.loop
         loop.calls.begin()
         try:
             if _start_cluster(self._cluster, loop):

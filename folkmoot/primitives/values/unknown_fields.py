@@ -16,20 +16,24 @@ from folkmoot.primitives.values.interruption import raise_interruption
 Path = tuple[Any, ...]
 """The keys and indexes that lead to a part of plain data, after those of `ROOT`."""
 ROOT: Path = ("$",)
-Moves = Mapping[Path, Path]
-"""For an object's path in the new value, the path that it had in the stored value."""
+Origins = tuple[Mapping[Path, Path], Mapping[Path, Collection[Path]]]
+"""By an object's path in the new value: where it was in the stored value, or else which stored
+objects it was copied from.
+"""
 
 
 class Edit(Protocol):
     """One call of a function that may change a decoded value in place."""
 
-    def moves(self, original: object, take_apart: Callable[[object], object], root: Path) -> Moves:
-        """Locate the objects that the result has kept. `original` is the argument, decoded anew."""
+    def locate(
+        self, original: object, take_apart: Callable[[object], object], root: Path
+    ) -> Origins:
+        """Trace the objects of the result. `original` is the argument, decoded anew."""
         ...
 
 
 def restore_unknown(
-    stored: Any, new: Any, rewrite: Callable[[Any], Any], moves: Callable[[], Moves]
+    stored: Any, new: Any, rewrite: Callable[[Any], Any], locate: Callable[[], Origins]
 ) -> Any:
     """Return `new` with the fields of `stored` that the caller's type does not declare.
 
@@ -50,7 +54,7 @@ def restore_unknown(
         names -= read
     if not names:
         return new
-    merged = _Merge(stored, known, moves()).restore(new, ROOT, ROOT)
+    merged = _Merge(stored, known, locate()).restore(new, ROOT, ROOT)
     if not _reads_alike(new, merged, rewrite):
         raise ValueError("they would change the new value")
     return merged
@@ -106,9 +110,9 @@ class _Merge:
     fields.
     """
 
-    def __init__(self, stored: Any, known: Any, moves: Moves) -> None:
+    def __init__(self, stored: Any, known: Any, origins: Origins) -> None:
         self._originals = dict(_containers(stored, known, ROOT))
-        self._moves = moves
+        self._moves, self._copies = origins
 
     def restore(self, new: Any, path: Path, origin: Path) -> Any:
         """Merge the part at `path`, which is from `origin` (empty: nowhere) unless it has moved."""
@@ -143,11 +147,15 @@ class _Merge:
         others = {at: new[at] for at, source in sources.items() if not source}
         matches |= _match_equal(known, others, matches)
         # An unmatched object may be an edited copy of a lost element, unless it extends the list
-        # at an end that has lost none.
+        # at an end that has lost none, and shares no part with one.
         old_side, new_side = _sides(matches.values()), _sides(matches)
-        lost = {*range(len(stored))} - {*matches.values()}
-        losing = {old_side(at) for at in lost if _has_unknown(stored[at], known[at])}
-        if losing and any(new_side(at) in {0, *losing} for at in others if at not in matches):
+        unmatched = {*range(len(stored))} - {*matches.values()}
+        lost = {(*origin, at) for at in unmatched if _has_unknown(stored[at], known[at])}
+        losing = {0, *(old_side(one[-1]) for one in lost)}
+        if lost and any(
+            new_side(at) in losing or not lost.isdisjoint(self._copies.get((*path, at), ()))
+            for at in others.keys() - matches.keys()
+        ):
             raise ValueError(
                 f"an element of {where} that has such fields was replaced by a new object; edit it "
                 "in place, or keep such records in a dict, by ID"

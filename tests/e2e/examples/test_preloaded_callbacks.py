@@ -43,6 +43,17 @@ def app(environ, start_response):
     found = [os.getpid(), callback.is_closed, kept.is_closed, in_pool_of_master, child_runs_it()]
     return [json.dumps(found).encode()]
 """
+GEVENT_APPLICATION = """
+from gevent import monkey; monkey.patch_all()
+import json, folkmoot.sync
+
+received = []
+callback = folkmoot.sync.open().topic("news").on_message(lambda one: received.append(one.value))
+
+def app(environ, start_response):
+    start_response("200 OK", [("Content-Type", "application/json")])
+    return [json.dumps([callback.is_closed, received]).encode()]
+"""
 UWSGI_OPTIONS = "--master --processes 1 --enable-threads --die-on-term --module site_app:app"
 SERVERS = {
     "gunicorn": "gunicorn --preload --bind 127.0.0.1:{} site_app:app",
@@ -79,3 +90,20 @@ def test_each_worker_runs_the_callback(server, tmp_path, monkeypatch):
         finally:
             web.kill()
     assert len(set(lines := notes.read_text().splitlines())) == len(lines)
+
+
+def test_a_greenlet_that_the_master_has_not_begun_leaves_the_worker_alone(tmp_path, monkeypatch):
+    (tmp_path / "site_app.py").write_text(GEVENT_APPLICATION)
+    monkeypatch.setenv("FOLKMOOT_URL", f"shared://{tmp_path}/data")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    (port,) = free_ports(1)
+    url = f"http://127.0.0.1:{port}"
+    with folkmoot.sync.open() as cluster:
+        web = Program(tmp_path, (*SERVERS["gunicorn"].format(port).split(), "-k", "gevent"))
+        try:
+            until(lambda: ask(url), web)
+            assert ask(url) == [False, []]
+            cluster.topic("news").publish("first")
+            until(lambda: ask(url) == [False, ["first"]], web)
+        finally:
+            web.kill()

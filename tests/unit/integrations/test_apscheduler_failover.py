@@ -165,6 +165,10 @@ def test_every_process_refuses_a_one_off_job_in_its_memory(site, leads):
     with pytest.raises(UsageError, match=r"'mail'.*put\(.*shared job store"):
         add_one_off(scheduler)
     assert scheduler.get_job("mail") is None
+    job = scheduler.add_job("os:getpid", "interval", days=1, name="daily")
+    with pytest.raises(UsageError, match=r"'daily'.*shared job store"):
+        job.reschedule("date")
+    assert str(scheduler.get_job(job.id).trigger).startswith("interval")
 
 
 @pytest.mark.parametrize("job", ["before only_one", "recurring", "in a shared store"])

@@ -33,7 +33,8 @@ RESOURCES_MAX = 16_384
 FLOATS_LEVEL = 10
 """Below this level, a member may run 0.10.0, whose checksums include rounded floats."""
 _FLOAT = b"~"
-_PRINTED_FLOAT = re.compile(rb"-?(?<!\d)\d++(?:\.\d++|(?=e[-+]\d))(?:e[-+]\d++)?")
+_PRINTED_FLOAT = re.compile(rb"-?(?<!\d)(?<!\d\.)\d++(?:\.\d++(?!\.\d)|(?=e[-+]\d))(?:e[-+]\d++)?")
+"""Does not match within a sequence of three or more numbers, such as an IP address."""
 _WEIGHTS = shake_128(b"first").digest(256), shake_128(b"second").digest(256)
 """Two arbitrary weights for each byte value. Their sums over a string ignore its order."""
 

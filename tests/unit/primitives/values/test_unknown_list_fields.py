@@ -1,7 +1,7 @@
 """In `modify()`, each element of a list keeps its own unknown fields, and gets no other's."""
 
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from random import Random
 
@@ -80,13 +80,41 @@ def test_copies_are_matched_by_content_and_new_elements_by_nothing(after, line):
 
 @pytest.mark.parametrize("place", [slice(0, 1), slice(1, 2), slice(2, 3), slice(0, 3)])
 def test_a_new_object_in_an_elements_place_is_refused(after, place):
-    def replace(old):
+    def substitute(old):
         old[place] = [Plain(7)]
         return old
 
     with pytest.raises(folkmoot.UsageError, match=r"new object.*keep_unknown=False"):
-        after([A, B, C], list[Plain], replace)
-    assert {"n": 7} in after([A, B, C], list[Plain], replace, keep_unknown=False)
+        after([A, B, C], list[Plain], substitute)
+    assert {"n": 7} in after([A, B, C], list[Plain], substitute, keep_unknown=False)
+
+
+@dataclass(frozen=True)
+class Frozen:
+    sku: str
+    n: int
+    kind: str = "book"
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda old: [*old[1:], replace(old[0], n=5)],
+        lambda old: [replace(old[2], n=5), *old[:2]],
+    ],
+)
+def test_an_edited_copy_is_refused_at_the_other_end_too(after, function):
+    stored = [{"sku": f"sku-{x}", "n": 1, "x": x} for x in "abc"]
+    with pytest.raises(folkmoot.UsageError, match="new object"):
+        after(stored, list[Frozen], function)
+
+
+def test_an_appended_element_may_resemble_the_dropped_one_or_copy_a_kept_one(after):
+    stored = [{"sku": "sku-a", "n": 1, "x": "a"}, {"sku": "sku-b", "n": 2, "kind": "pen", "x": "b"}]
+    found = after(stored, list[Frozen], lambda old: [old[1], Frozen("sku-a", 1)])
+    assert found == [stored[1], {"sku": "sku-a", "n": 1, "kind": "book"}]
+    found = after(stored, list[Frozen], lambda old: [old[1], replace(old[1], n=3)])
+    assert found == [stored[1], {"sku": "sku-b", "n": 3, "kind": "pen"}]
 
 
 @pytest.mark.parametrize(

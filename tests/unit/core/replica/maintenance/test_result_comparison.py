@@ -212,6 +212,13 @@ def test_the_last_bits_of_a_float_are_no_difference(totals: Any) -> None:
     assert broken(world) == [["a"]] * 3
 
 
+def test_addresses_and_versions_are_not_taken_for_floats() -> None:
+    world = cluster()
+    world.do(answer("10.0.0.1", "10.0.0.2", "10.0.0.3"))
+    rounds(world, PATIENCE + 1)
+    assert broken(world) == [["a"]] * 3
+
+
 def test_floats_are_compared_only_in_rounds_that_lie_wholly_at_level_10() -> None:
     class Older(Members):
         @property
