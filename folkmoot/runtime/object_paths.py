@@ -35,7 +35,8 @@ class ObjectEdit(NamedTuple):
         if len(twins) != len(self.before):
             return {}, {}
         counts = Counter(map(id, self.before))  # a shared object has no single origin
-        origins, holders = {}, {}
+        origins: dict[int, Path] = {}
+        holders: dict[int, Path] = {}
         for one, (path, twin) in zip(self.before, twins, strict=True):
             origins[id(one)] = path
             holders |= dict.fromkeys(_part_ids(one) - _part_ids(twin), path)

@@ -39,8 +39,8 @@ class Ownership:
     `async with ownership` starts it and closes it. Leaving the group or closing the cluster closes
     it too.
 
-    Temporary errors are retried. Others, such as the deletion of the group, end the ownership, and
-    are logged and stored in `error`.
+    Errors that can pass, such as an outage or a missing right, are logged and retried. Others, such
+    as the deletion of the group, end the ownership, and are logged and stored in `error`.
     """
 
     def __init__(

@@ -32,6 +32,7 @@ from folkmoot.primitives.watching.watch import Watch
 
 if TYPE_CHECKING:
     from folkmoot.client.client import Client
+    from folkmoot.client.driver import SessionDriver
 
 V = TypeVar("V")
 S = TypeVar("S")
@@ -49,7 +50,7 @@ def is_satisfied(predicate: Callable[[S], object], snapshot: S) -> bool:
 
 
 def limit_step(
-    title: str, deadline: Deadline, last: State | None, client: Client
+    title: str, deadline: Deadline, last: State | None, client: SessionDriver[Any]
 ) -> AbstractContextManager[None]:
     """Limit the wait for one snapshot of `wait_until()`. Even `timeout=0` allows the first."""
     if last is not None:

@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable
-from functools import partial
+from collections.abc import Callable
+from functools import cache, partial
 from types import GenericAlias
 from typing import Any, ClassVar, TypeVar, overload
 
@@ -60,28 +60,33 @@ class NoResult(FolkmootError):
 
 
 def encode_result(values_of: ResultValues, value: object, kind: object) -> bytes:
-    """Encode a result. Without a type, one that is not plain data is encoded by its own class."""
+    """Encode a result. Without a type, each part that is not plain data is encoded by its class."""
     try:
         return values_of(kind).encode("", value)
     except UsageError as error:
-        if not hasattr(error, UNSUPPORTED_VALUE):
+        if kind is not None or not hasattr(error, UNSUPPORTED_VALUE):
             raise
-    return values_of(_type_of(value)).encode("", value)
+    return values_of(None).encode("", _plain(cache(values_of), value))
 
 
-def _type_of(value: Any) -> object:
-    """Return a value's class, with the types of its members if it is a built-in collection."""
+def _plain(values_of: ResultValues, value: Any) -> object:
+    """Return the plain data that a declared type would store for `value`."""
+
+    def stored_as(kind: object, part: object) -> Any:
+        return values_of(None).decode("", values_of(kind).encode("", part))
+
     kind = type(value)
-    if kind is dict:
-        return GenericAlias(dict, (_common_type(value), _common_type(value.values())))
-    if kind is tuple:
-        return GenericAlias(tuple, tuple(map(_type_of, value)))
-    return GenericAlias(kind, _common_type(value)) if kind in (list, set, frozenset) else kind
-
-
-def _common_type(values: Iterable[object]) -> object:
-    kinds = set(map(_type_of, values))
-    return kinds.pop() if len(kinds) == 1 else Any
+    if value is None or kind in (bool, int, float, str):
+        return value
+    if kind in (list, tuple, set, frozenset):
+        return [_plain(values_of, part) for part in value]
+    if kind is not dict:
+        return stored_as(kind, value)
+    parts = {key: _plain(values_of, part) for key, part in value.items()}
+    key_kinds = {*map(type, parts)}
+    if len(key_kinds) != 1 or str in key_kinds:
+        return parts
+    return stored_as(GenericAlias(dict, (*key_kinds, Any)), parts)
 
 
 class QueueResults(Waiting):

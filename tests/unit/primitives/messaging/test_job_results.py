@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import datetime
 from contextlib import AsyncExitStack
+from typing import TypedDict
 
 import anyio
 import pytest
@@ -23,6 +24,13 @@ from tests.support.low_bounds import set_bound
 class Page:
     title: str
     day: datetime.date
+
+
+class Summary(TypedDict):
+    page: Page
+    words: int
+    days: set[datetime.date]
+    scan: bytes
 
 
 PAGE = Page("news", datetime.date(2027, 1, 9))
@@ -53,8 +61,10 @@ async def finish(queue, result):
         ("long" * 10_000, str),
         (PAGE, Page),
         ({1: [PAGE]}, dict[int, list[Page]]),
+        ({"a": [PAGE, None], "b": []}, dict[str, list[Page | None]]),
+        ({"page": PAGE, "words": 3, "days": {PAGE.day}, "scan": b"\xff"}, Summary),
     ],
-    ids=["none", "plain", "large", "class", "nested"],
+    ids=["none", "plain", "large", "class", "nested", "gaps", "mixed"],
 )
 @pytest.mark.parametrize("codec", [None, "json"])
 async def test_a_result_is_what_the_last_attempt_returned(cluster, value, kind, codec):

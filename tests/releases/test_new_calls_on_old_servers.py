@@ -1,4 +1,4 @@
-"""Views need nothing that the previous release's servers lack."""
+"""New calls work with the previous release's servers, or say that those need an upgrade."""
 
 import os
 from unittest import mock
@@ -35,3 +35,14 @@ async def test_a_combined_view_follows_an_old_server(old_environment):
                     second = await table.set("a", 2, if_version=first)
                     now, members, leader = await anext(snapshots)
                     assert (now.version("a"), members, leader.value) == (second, {"me": 1}, "host")
+
+
+async def test_an_old_server_refuses_a_job_with_a_result(old_environment):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url) as cluster:
+            with pytest.raises(folkmoot.BadCommand, match="upgrade every server"):
+                await cluster.queue("q").put("job", keep_result=60)
+            assert (await cluster.queue("q").status()).ready == 0
