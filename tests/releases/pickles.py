@@ -93,8 +93,21 @@ def samples_of_quotas():
     return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
 
 
+def samples_of_pools():
+    """Return pickles of pools, which releases before 0.11.0 lack."""
+    if not hasattr(folkmoot, "Pool"):
+        return {}
+    pickled = {}
+    for api, module in ("async", folkmoot), ("sync", folkmoot.sync):
+        cluster = module.open(f"folkmoot://{ADDRESS}", config=CONFIG)
+        pickled[f"{api} pool"] = pickle.dumps(cluster.pool("pool", ["a", 1]), PROTOCOL)
+    return pickled
+
+
 def write(path, chosen=None):
-    chosen = chosen or samples() | samples_with_new_settings() | samples_of_quotas()
+    chosen = chosen or (
+        samples() | samples_with_new_settings() | samples_of_quotas() | samples_of_pools()
+    )
     encoded = {name: base64.b16encode(data).decode() for name, data in chosen.items()}
     Path(path).write_bytes(lzma.compress(json.dumps(encoded).encode()))
 

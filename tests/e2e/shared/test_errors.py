@@ -36,7 +36,7 @@ def test_a_relative_path_is_resolved_by_open(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "problem", ["network file system", "read-only", "belongs to uid", "Python"]
+    "problem", ["network or FUSE file system", "read-only", "belongs to uid", "Python"]
 )
 def test_an_unsuitable_environment(shared, monkeypatch, tmp_path, problem):
     shared.path.mkdir()
@@ -44,7 +44,7 @@ def test_an_unsuitable_environment(shared, monkeypatch, tmp_path, problem):
     escaped = str(shared.path).replace(" ", r"\040")
     mounts.write_text(f"disk / ext4 rw 0 0\nhost:/export {escaped} nfs4 rw 0 0\n")
     patches = {
-        "network file system": (volumes, "MOUNTS", mounts),
+        "network or FUSE file system": (volumes, "MOUNTS", mounts),
         "read-only": (os, "access", lambda *_, **__: False),
         "belongs to uid": (os, "geteuid", lambda: uid + 1),
         "Python": (sys, "frozen", True),

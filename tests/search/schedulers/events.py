@@ -13,6 +13,7 @@ from functools import cache
 from random import Random
 from unittest import mock
 
+import pytest
 import time_machine
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
 from apscheduler.executors.debug import DebugExecutor
@@ -48,8 +49,9 @@ def _released_module(name):
 @cache
 def previous_release():
     """Return the previous release's integration, which runs on today's client."""
-    removed = {"folkmoot.integrations._stranded_jobs": _released_module("_stranded_jobs")}
-    with mock.patch.dict(sys.modules, removed):
+    removed = _released_module("_stranded_jobs")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "folkmoot.integrations._stranded_jobs", removed)
         module = _released_module("apscheduler")
     module.LOOK_S = POLL_S
     return module

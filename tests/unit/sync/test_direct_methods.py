@@ -461,22 +461,27 @@ def acknowledge(queue) -> None:
 def test_an_interrupt_is_not_taken_for_a_codec_s_failure(cluster, call) -> None:
     name = next(NAMES)
     values, queue = cluster.map(name, Fragile), cluster.queue(name + "/jobs", Fragile)
-    for successes in itertools.count():
-        cluster.map(name).set("k", {"parts": [1], "unknown": 2})
-        queue.put(ONE)
-        values.get("k")
-        lent(cluster)
-        INTERRUPTS[:] = [*[None] * successes, TimeLimit()]
-        try:
-            call(values, queue)
-        except TimeLimit:
-            assert not INTERRUPTS
-        else:
-            assert INTERRUPTS, "the interrupt was swallowed"
-            break
-        finally:
-            INTERRUPTS.clear()
-    assert successes
+
+    def interrupt_each_decoding() -> int:
+        for successes in itertools.count():
+            cluster.map(name).set("k", {"parts": [1], "unknown": 2})
+            queue.put(ONE)
+            values.get("k")
+            lent(cluster)
+            INTERRUPTS[:] = [*[None] * successes, TimeLimit()]
+            try:
+                call(values, queue)
+            except TimeLimit:
+                assert not INTERRUPTS
+            else:
+                assert INTERRUPTS, "the interrupt was swallowed"
+                break
+            finally:
+                INTERRUPTS.clear()
+        return successes
+
+    # A timer of the loop can end the loan, and then the call decodes nothing in this thread.
+    assert any(interrupt_each_decoding() for _ in range(5))
     assert queue.dead() == []
 
 

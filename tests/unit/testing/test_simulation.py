@@ -48,8 +48,13 @@ def test_nothing_is_counted_twice_or_lost_whatever_happens() -> None:
 @pytest.mark.parametrize("servers", [1, 2, 3, 5])
 def test_losing_the_quorum_costs_a_session_and_then_passes(servers: int) -> None:
     async def test() -> None:
-        async with Simulation(1, servers=servers) as simulation, folkmoot.open() as cluster:
+        async with (
+            Simulation(1, servers=servers) as simulation,
+            folkmoot.open(simulation.url) as cluster,
+        ):
             held = await cluster.lock("l").acquire()
+            await simulation.sleep(20)
+            assert held.held
             simulation.lose_quorum(8)
             await simulation.sleep(7)
             assert not held.held

@@ -16,6 +16,9 @@ WATCHES = {
     "wait_for": [1, 100, None],
     "withdraw": [1],
     "check": ["key", 0],
+    "folkmoot_wait_for_job": [1, 5],
+    "folkmoot_join": [1],
+    "folkmoot_stop_waiting": [1],
 }
 SETTINGS = {
     "low": 5,
@@ -29,6 +32,9 @@ SETTINGS = {
     "bytes": 1000,
     "age_ms": 1000,
     "remove_idle": 1,
+    "size": 5,
+    "attempts": 2,
+    "dead_letters": 1,
 }
 WRITES = {
     **dict.fromkeys(("counter", "id_generator"), ("add", 1)),
@@ -37,6 +43,7 @@ WRITES = {
     "barrier": ("wait", 1),
     "double_barrier": ("enter", 1),
     "topic": ("publish", b"message"),
+    "queue": ("put", b"job", 0, 0, ""),
 }
 CASES = [
     (kind.type_name, watch, setting)
@@ -68,7 +75,8 @@ class Teams(World):
 
 def outcome(type_name, watch, setting, route, *, watched):
     """Return what the owner's first write leaves. Both values of `watched` use the same indexes."""
-    world, (command, *args) = Teams(), WRITES[type_name]
+    level = 10 if type_name == "queue" else 8  # the first at which the type has such commands
+    world, (command, *args) = Teams(level), WRITES[type_name]
     write = [named("x", type_name, **{setting: SETTINGS[setting]}), command, args]
     first_id = world.watch(type_name, watch, watched)
     if route == "snapshot":
@@ -78,7 +86,8 @@ def outcome(type_name, watch, setting, route, *, watched):
         assert together(world.owner, write, REJECTED)[0] == 1
         assert world.mux.directory.snapshot() == before
     elif route == "own watch":
-        write[0] = world.owner.do(write[0], "subscribe", "prefix", "")[0]
+        own = "folkmoot_join" if type_name == "queue" else "subscribe"
+        write[0] = world.owner.do(write[0], own, *WATCHES[own])[0]
     elif route == "open":
         write[0] = world.owner.do(0, "open", *write[0])[0]
     if route == "transaction":

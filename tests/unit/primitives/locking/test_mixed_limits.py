@@ -341,7 +341,7 @@ async def test_a_further_window_is_refused_and_no_count_is_lost(cluster):
         cluster.rate_limiter("r", rate=2, window=window)
         for window in [100, *range(10**9 - METERS_MAX, 10**9)]
     )
-    await anyio.sleep((await quotas[0].allowance()).reset_after)
+    await anyio.sleep((await quotas[0].allowance()).reset_after + 1)  # clear of the boundary
     for quota in quotas:
         await quota.acquire()
 
