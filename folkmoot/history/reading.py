@@ -13,6 +13,7 @@ import attrs
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.choice import NUMBER_MAX
+from folkmoot.core.protocol.joint_fence import grants_in
 from folkmoot.history.calls import DELETED, FENCED, NEVER, UNKNOWN, Call, Digest, Resource, Session
 from folkmoot.history.recorder import FORMAT
 
@@ -306,8 +307,8 @@ def _command(client: _Client, line: Line, call: Call) -> None:
         call.is_on_draft = client.transactions.get(resource) == line["transaction"]
         client.transactions[resource] = line["transaction"]
     if "fence" in line:
-        resource_id, token = map(int, line["fence"])
-        client.cluster.fenced.append((call, resource_id, token))
+        for resource_id, token in grants_in([*map(int, line["fence"])]):
+            client.cluster.fenced.append((call, resource_id, token))
     if call.name in _REQUEST_AT and type(request := call.arg(_REQUEST_AT[call.name])) is int:
         if call.session.is_lease:
             client.lease_requests.setdefault((resource, request), []).append(call)

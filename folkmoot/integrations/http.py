@@ -22,6 +22,7 @@ import attrs
 
 from folkmoot import UsageError
 from folkmoot.client.resource import Fence
+from folkmoot.core.protocol.joint_fence import JointFence, external_token, grants_in, is_fence
 from folkmoot.integrations._django_caches import create_caches
 
 FENCE = "Folkmoot-Fence"
@@ -38,7 +39,7 @@ class CallersGrant:
     @property
     def token(self) -> int:
         """The fencing token, for writes to other systems."""
-        return self.fence[1]
+        return external_token(self.fence)
 
 
 @attrs.frozen
@@ -98,8 +99,7 @@ def headers(*, fence: Fence | None = None, revision: int = 0) -> dict[str, str]:
     """
     found = {}
     if fence is not None:
-        resource_id, token = fence.fence
-        found[FENCE] = f"{resource_id}:{token}"
+        found[FENCE] = _fence_header(fence.fence)
     if revision:
         found[REVISION] = str(revision)
     return found
@@ -190,14 +190,25 @@ class _Body:
 
 def _read(fence: str | None, revision: str | None) -> Received:
     """Parse the headers. A malformed fence becomes (0, 0), so that fenced writes fail."""
-    grant = None
-    if fence is not None:
-        parts = fence.split(":")
-        is_whole = len(parts) == 2 and all(map(_is_number, parts))
-        grant = CallersGrant((int(parts[0]), int(parts[1])) if is_whole else (0, 0))
+    grant = None if fence is None else CallersGrant(_fence_in(fence))
     # Repeated headers arrive joined with commas.
     revisions = (one.strip(" ") for one in (revision or "").split(","))
     return Received(grant, max(map(int, filter(_is_number, revisions)), default=0))
+
+
+def _fence_header(fence: tuple[int, int]) -> str:
+    """Return `ID:TOKEN`, or for a pool's grant `ID:TOKEN:ID:TOKEN.../TOKEN`."""
+    fields = ":".join(map(str, fence))
+    return f"{fields}/{fence.token}" if isinstance(fence, JointFence) else fields
+
+
+def _fence_in(header: str) -> tuple[int, int]:
+    text, is_joint, token = header.partition("/")
+    parts = text.split(":")
+    fields = [*map(int, parts)] if all(map(_is_number, parts)) else []
+    if is_joint and is_fence(fields) and _is_number(token):
+        return JointFence.of(grants_in(fields), int(token))
+    return (fields[0], fields[1]) if len(fields) == 2 and not is_joint else (0, 0)
 
 
 def _is_number(text: str) -> bool:

@@ -10,6 +10,7 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.local.ports import free_ports
+from folkmoot.core.protocol.joint_fence import JointFence
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL, SERVING_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.core.replica.membership.changes import MemberChanges
@@ -162,6 +163,19 @@ async def test_the_level_waits_for_every_member(tmp_path, monkeypatch, third, wh
         assert done.returncode != 0
         assert re.search(f"because member 3.*{why}", done.stderr.decode())
         assert level(replica) == OLD
+
+
+async def test_a_fence_of_several_grants_stays_out_of_an_older_members_log(tmp_path):
+    store = await old_store(tmp_path, 3)
+    async with store.served("new", "new", "old") as (cluster, _):
+        async with cluster.pool("gpus", ["a", "b"]).hold(2) as held:
+            data = cluster.map("m")
+            with pytest.raises(folkmoot.UsageError, match="needs feature level 10"):
+                await data.set("k", 1, fence=held)
+            joint = JointFence.of(held.fences.values(), held.token)
+            with pytest.raises(folkmoot.BadCommand, match="needs feature level 10"):
+                await data.set("k", 1, fence=joint)
+        assert await data.get("k") is None
 
 
 async def test_the_level_rises_even_if_the_earlier_state_cannot_be_kept(tmp_path, monkeypatch):

@@ -22,7 +22,7 @@ from folkmoot.client.session.resources import check_name
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import refuses_with
 from folkmoot.core.errors import LimitExceeded, UsageError
-from folkmoot.core.protocol.client_frames import TOGETHER_MAX
+from folkmoot.core.protocol.joint_fence import GRANTS_MAX, JOINT_FENCE_LEVEL, JointFence
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.grant_proxy import Party
@@ -88,8 +88,13 @@ class SlotGrant(Grant, Generic[V]):
 
     @property
     def fence(self) -> tuple[int, int]:
-        """The pair used for `fence=grant`: that of a slot known to be lost, or else the first."""
-        return next((one.fence for one in self._others if not one.held), self._claim.fence)
+        """The value used for `fence=grant`: the resource ID and token of every slot's lock."""
+        if self._others and self._claim.client.core.feature_level < JOINT_FENCE_LEVEL:
+            raise UsageError(
+                f"fencing by the slots {self.slots!r} needs feature level {JOINT_FENCE_LEVEL}: "
+                "finish the upgrade, or write in a transaction with transaction.require(held)"
+            )
+        return JointFence.of(self.fences.values(), self._token)
 
     @property
     def fences(self) -> dict[V, tuple[int, int]]:
@@ -254,7 +259,7 @@ class Pool(Proxy, Generic[V]):
     async def _acquire(
         self, count: int, timeout: Duration | None, ttl: Duration | None, label: str
     ) -> SlotGrant[V]:
-        count, most = integer(count, "count", 1), min(len(self._slots), TOGETHER_MAX)
+        count, most = integer(count, "count", 1), min(len(self._slots), GRANTS_MAX)
         if count > most:
             raise LimitExceeded(f"{self!r}.hold({count}): request at most {most} slots")
         claims = [one for one in self._client.enclosing_grants() if isinstance(one, Claim)]

@@ -140,8 +140,11 @@ def caller_headers(data: bytes) -> None:
     headers = {name: value for name, value in rows(data, str, bytes) if name in names}
     grant = None
     if http.FENCE in headers:
-        fence = re.fullmatch(rb"(\d{1,18}):(\d{1,18})", headers[http.FENCE])
-        grant = http.CallersGrant((int(fence[1]), int(fence[2])) if fence else (0, 0))
+        pair = rb"\d{1,18}:\d{1,18}"
+        pattern = rb"(%s)|(%s(?::%s){0,99})/\d{1,18}" % (pair, pair, pair)
+        fence = re.fullmatch(pattern, headers[http.FENCE])
+        fields = (fence[1] or fence[2]).split(b":") if fence else (0, 0)
+        grant = http.CallersGrant(tuple(map(int, fields)))
     revisions = re.findall(rb"(?:^|,) *(\d{1,18}) *(?=,|\Z)", headers.get(http.REVISION, b""))
     expected = http.Received(grant, max(map(int, revisions), default=0))
     seen = _received(headers)

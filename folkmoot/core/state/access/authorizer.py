@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import PermissionDenied
 from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.joint_fence import grants_in
 from folkmoot.core.state.access.policy import ANYBODY, EVERYTHING
 
 if TYPE_CHECKING:
@@ -64,7 +65,8 @@ class Authorizer:
             else:
                 self._check_id(identity, reference, name)
         if len(operation) == 4:  # a fence reveals whether its lock is held
-            self._check_resource(identity, "read", self._directory.resources.get(operation[3][0]))
+            for resource_id, _ in grants_in(operation[3]):
+                self._check_resource(identity, "read", self._directory.resources.get(resource_id))
 
     def _check_id(self, identity: str, resource_id: int, name: str) -> None:
         resource = self._directory.resources.get(resource_id)

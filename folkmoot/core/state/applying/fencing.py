@@ -1,7 +1,7 @@
 """Checks the fourth field of an operation: a fence, or a lease scope that may include one.
 
 Pure: no I/O, no clock, no randomness. Called before the command is applied. A fence is
-(resource ID, token). Only the resource's machine knows which tokens are held
+(resource ID, token) for each of its grants. Only the resource's machine knows which tokens are held
 (`Machine.holds_grant`).
 """
 
@@ -11,6 +11,7 @@ from typing import Any
 
 from folkmoot.core.errors import Fenced
 from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.joint_fence import grants_in
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS
 from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.leases.table import Lease
@@ -34,7 +35,8 @@ def check_scope(context: EntryContext, directory: Directory, operation: list[Any
     """Check an operation's lease and fence. Return the lease that it acts for, if any."""
     reference, _, _, fields = operation
     if len(fields) != SCOPE_FIELDS:
-        check_fence(context, directory, *fields)
+        for resource_id, token in grants_in(fields):
+            check_fence(context, directory, resource_id, token)
         return None
     fence_resource, fence_token, number, proof, attempt = fields
     lease = directory.check_lease(context, number, proof, attempt)
