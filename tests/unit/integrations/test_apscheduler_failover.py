@@ -51,7 +51,7 @@ class Site:
     def runs(self, scheduler):
         """Return the jobs that run before a marker that is due now."""
         marker = scheduler.add_job(
-            "os:getpid", "cron", year=2999, id=str(uuid4()), next_run_time=now()
+            "os:getpid", "cron", year="2998,2999", id=str(uuid4()), next_run_time=now()
         )
         return list(iter(lambda: self.ran.get(timeout=10), marker.id))
 
@@ -169,6 +169,16 @@ def test_every_process_refuses_a_one_off_job_in_its_memory(site, leads):
     with pytest.raises(UsageError, match=r"'daily'.*shared job store"):
         job.reschedule("date")
     assert str(scheduler.get_job(job.id).trigger).startswith("interval")
+
+
+def test_a_cron_trigger_for_one_instant_is_a_one_off_job(site):
+    scheduler = site.start(site.create(None))
+    with pytest.raises(UsageError, match="shared job store"):
+        scheduler.add_job("os:getpid", "cron", year=2999, month=3, day=1, hour=9)
+    assert scheduler.get_jobs() == []
+    scheduler.add_job("os:getpid", "cron", year="2020,2999", month=3, day=1, hour=9)
+    scheduler.add_job("os:getpid", "cron", hour=9, end_date="2999-01-01", jitter=5)
+    assert len(scheduler.get_jobs()) == 2
 
 
 @pytest.mark.parametrize("job", ["before only_one", "recurring", "in a shared store"])
