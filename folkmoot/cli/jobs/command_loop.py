@@ -137,9 +137,16 @@ class CommandLoop(JobLoop[bytes]):
         values = TypedValues("the result", codec)
         if self._options.tagged and data:
             return values.encode_entry(data, "tagged")[0]
-        return (
-            data if codec == "bytes" else values.encode_entry(data.removesuffix(b"\n"), "text")[0]
-        )
+        if codec == "bytes":
+            return data
+        try:
+            data.decode()
+        except UnicodeDecodeError:
+            raise UsageError(
+                "FOLKMOOT_RESULT is not UTF-8 text: pass --tagged to `queue work`, and write bytes "
+                'as {"$bytes": "BASE64"}'
+            ) from None
+        return values.encode_entry(data.removesuffix(b"\n"), "text")[0]
 
 
 def _variables(task: Task[bytes], codec: Codec | None, is_tagged: bool = False) -> dict[str, str]:

@@ -9,6 +9,7 @@ Guarantees:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
@@ -21,7 +22,7 @@ import anyio
 from folkmoot.client.session.resources import check_name
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import refuses_with
-from folkmoot.core.errors import LimitExceeded, UsageError
+from folkmoot.core.errors import LimitExceeded, PermissionDenied, UsageError
 from folkmoot.core.protocol.joint_fence import GRANTS_MAX, JOINT_FENCE_LEVEL, JointFence
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer, plain_scalar
@@ -248,7 +249,7 @@ class Pool(Proxy, Generic[V]):
                 for slot in self._slots:
                     tasks.start_soon(read, slot)
         except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+            raise self._for_whole_pool(errors.exceptions[0]) from None
         locks = {slot: found[slot] for slot in self._slots}
         return PoolDescription(
             holders={slot: lock.holder for slot, lock in locks.items() if lock.holder},
@@ -276,8 +277,18 @@ class Pool(Proxy, Generic[V]):
             ttl_ms=time_to_live(ttl),
             label=label,
         )
-        granted, token = await request.obtain()
+        try:
+            granted, token = await request.obtain()
+        except PermissionDenied as error:
+            raise self._for_whole_pool(error) from None
         return SlotGrant(cast("Mapping[V, Claim]", granted), token)
+
+    def _for_whole_pool(self, error: Exception) -> Exception:
+        """Make the remedy for a missing right name the pool, which covers all of its locks."""
+        found = re.fullmatch(r"(.*`folkmoot access allow \S+) .+ (\w+`)", str(error))
+        if not isinstance(error, PermissionDenied) or not found:
+            return error
+        return PermissionDenied(f"{found[1]} {self.name!r} {found[2]}", error.data)
 
     def _lock_of(self, slot: object) -> PoolLock:
         if slot not in self._locks:

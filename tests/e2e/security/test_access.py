@@ -6,6 +6,7 @@ import json
 import os
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -96,6 +97,24 @@ async def test_a_view_raises_while_its_right_is_taken_away(cluster: LocalCluster
         assert view == {"beta": True}
 
 
+async def test_one_rule_covers_a_pool_and_each_slot_of_a_fence_needs_read(
+    cluster: LocalCluster,
+) -> None:
+    say(cluster, "access allow scribe notes write")
+    say(cluster, "access allow scribe gpus/slots/a read")
+    async with client(cluster, "trainer") as trainer, client(cluster, "scribe") as scribe:
+        pool = trainer.pool("gpus", ["a", "b"])
+        with pytest.raises(folkmoot.PermissionDenied, match="allow client/trainer 'gpus' read`"):
+            await pool.describe()
+        with pytest.raises(folkmoot.PermissionDenied, match="allow client/trainer 'gpus' lock`"):
+            await pool.hold().obtain()
+        await anyio.to_thread.run_sync(say, cluster, "access allow trainer gpus lock")
+        async with pool.hold(2) as held:
+            await scribe.map("notes").set("k", 1, fence=held.fences["a"])
+            with pytest.raises(folkmoot.PermissionDenied):
+                await scribe.map("notes").set("k", 2, fence=held.fence)
+
+
 async def test_a_token_and_no_secret_in_any_output(cluster: LocalCluster) -> None:
     token = say(cluster, "token issue cron")
     say(cluster, "access allow cron reports write")
@@ -146,12 +165,13 @@ async def test_the_least_rights_for_a_queue(cluster: LocalCluster) -> None:
         async def put_when_it_waits() -> None:  # so the taker is the queue's creator
             while not await taker.resources():
                 pass
-            say(cluster, f"queue put post/jobs {'x' * 2000}", FOLKMOOT_TLS_TOKEN=token)
+            as_sender = partial(say, FOLKMOOT_TLS_TOKEN=token)
+            await anyio.to_thread.run_sync(as_sender, cluster, f"queue put post/jobs {'x' * 2000}")
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(put_when_it_waits)
             async with taker.queue("post/jobs").take():
-                used = say(cluster, "access quota taker")
+                used = await anyio.to_thread.run_sync(say, cluster, "access quota taker")
         assert "resources\t1" in used
         assert "bytes\t0\t1000" in used
         with anyio.fail_after(20), pytest.raises(folkmoot.PermissionDenied):

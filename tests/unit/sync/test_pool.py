@@ -4,6 +4,7 @@ import multiprocessing
 import pickle  # noqa: TID251 - what a process pool does
 import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
 from operator import methodcaller
 
 import pytest
@@ -30,6 +31,19 @@ def test_threads_never_share_a_slot(pool):
     with ThreadPoolExecutor(6) as threads:
         assert list(threads.map(job, range(18))) == [[one] * (1 + one % 3) for one in range(18)]
     assert pool.describe().free == (0, 1, 2)
+
+
+def test_a_fence_covers_every_slot_on_a_shared_directory(tmp_path):
+    with folkmoot.sync.open(f"shared://{tmp_path}/data") as cluster:
+        data = cluster.map("m")
+        with suppress(LockLost), cluster.pool("gpus", range(3)).hold(3) as held:
+            for number in range(20):
+                data.set("k", number, fence=held)
+            with ThreadPoolExecutor(1) as other:
+                other.submit(cluster.lock("gpus/slots/2").break_lock).result()
+                error = other.submit(data.set, "k", -1, fence=held.fence).exception()
+        assert isinstance(error, folkmoot.Fenced)
+        assert data.get("k") == 19
 
 
 @pytest.mark.parametrize("slot", [0, 1])

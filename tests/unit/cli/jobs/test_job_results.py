@@ -26,6 +26,7 @@ def test_result_prints_the_value_or_says_why_there_is_none(shell, server_url):
     [
         ('echo "$FOLKMOOT_VALUE 2"', 0, "film 2"),
         ("head -c 600000 /dev/zero", 1, "larger than value_bytes_max"),
+        (r'printf "\377"', 1, "pass --tagged to `queue work`"),
     ],
 )
 def test_a_command_writes_its_result_to_a_file(shell, script, code, output):

@@ -15,6 +15,7 @@ from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.replica.cluster_space import ClusterSpace
 from folkmoot.primitives.messaging import _kept_results
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.task import not_stored
 from folkmoot.testing import simulate
 from tests.releases.old_store import announce_level, on_old_store
 from tests.support.low_bounds import set_bound
@@ -182,6 +183,11 @@ async def test_an_unusable_result_is_logged_and_its_job_runs_once(cluster, caplo
     assert {one.cause for one in errors} == {"not_stored"}
     assert "value_bytes_max" in errors[0].reason
     assert caplog.text.count("will not be stored") == 3
+
+
+def test_a_reason_that_is_too_long_shows_that_it_was_cut():
+    (_, short), (_, long) = (not_stored(text).args for text in ("no disk", "é" * 300))
+    assert (short, long) == ("no disk", "é" * 97 + "...")
 
 
 async def test_a_job_without_keep_result_and_a_missing_queue_are_not_waited_for(cluster):
