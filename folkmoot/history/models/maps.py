@@ -243,7 +243,7 @@ class _Keys:
             case "get_many":
                 for key, value in zip(call.args[0], output, strict=True):
                     self._add(call, key, _see, _with_value(value))
-            case "page" | "folkmoot_entry_page":
+            case "page" | "folkmoot_entry_page" | "folkmoot_version_page":
                 self._page(call)
             case "nearest":
                 _, ascends, is_inclusive = call.args
@@ -255,10 +255,12 @@ class _Keys:
                 self._nearest(call, low, high, output, _see, ascends=ascends)
 
     def _page(self, call: Call) -> None:
-        (prefix, start, stop, *_), (keys, values, has_more) = call.args, call.output
+        (prefix, start, stop, *_), (keys, values, *versions, has_more) = call.args, call.output
         for at, key in enumerate(keys):
             if call.name == "page":
                 self._add(call, key, _see, Entry(values[at]) if values else PRESENT)
+            elif versions:
+                self._add(call, key, _see, Entry(values[at], versions[0][at]))
             else:
                 self._add(call, key, _see, Entry(*values[at][:2]))
         high = prefix + _TOP if stop is None else min(prefix + _TOP, stop)

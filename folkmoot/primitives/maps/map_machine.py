@@ -16,7 +16,7 @@ Most commands return their revision, which is the index of their own log entry. 
     compute     see `computing_machine.py`
     watch       subscribe, unsubscribe
     queries     get, entry, get_many, contains, size, page, describe,
-                folkmoot_entry_page, folkmoot_ttls, folkmoot_entries
+                folkmoot_entry_page, folkmoot_version_page, folkmoot_ttls, folkmoot_entries
 
 An event goes to each session that subscribed to the key, including the session that changed it:
 
@@ -145,6 +145,8 @@ Do not extend this set. A subclass opts into newer commands with `folkmoot_adopt
 """
 MAP_PROXY_COMMANDS = frozenset({"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"})
 """The commands that a machine must list in `folkmoot_adopts` if its proxy subclasses `Map`."""
+VERSION_PAGE_LEVEL = 10
+"""The feature level from which every member answers `folkmoot_version_page`."""
 VALUE_TOUCH_LEVEL = 10
 """The feature level from which a value has `folkmoot_touch_if` too."""
 
@@ -625,6 +627,14 @@ class MapMachine(ComputingMachine):
         values, versions = self._values, self._versions
         rows = [(values[key], versions[key], self._remaining_ms(context, key)) for key in keys]
         return keys, rows, more
+
+    @query
+    def folkmoot_version_page(
+        self, context: QueryContext, prefix: str, start: str, stop: str | None, limit: int
+    ) -> tuple[list[str], list[bytes] | None, list[int], bool]:
+        """Like `page` with values, and with a third list of their versions."""
+        keys, values, more = self.page(context, prefix, start, stop, limit, True)
+        return keys, values, [*map(self._versions.__getitem__, keys)], more
 
     @query
     def folkmoot_ttls(

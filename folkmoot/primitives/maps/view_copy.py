@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from operator import itemgetter
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from folkmoot.client.session.events import Event
 from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.types import integer
 from folkmoot.primitives.maps.map_listing import Page, next_start, read_after, read_pages
-from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, MapMachine
+from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, VERSION_PAGE_LEVEL, MapMachine
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Encoded, State, Versions
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.watch import WatchBacklog
+
+if TYPE_CHECKING:
+    from folkmoot.client.client import ResourceHandle
 
 _ENTRY_BYTES = 250
 """The approximate memory that a view uses for each key, apart from the key and encoded value."""
@@ -33,6 +35,17 @@ def _total_size(keys: Collection[str], data: Iterable[bytes]) -> int:
 
 def _row_of(event: Event) -> _Row:
     return event.payload[1], event.index
+
+
+async def _read_columns(
+    resource: ResourceHandle, since: int, args: tuple[str, str, str | None, int]
+) -> tuple[Any, int]:
+    """Read a page as (keys, values, versions, whether there are more), with its index."""
+    if resource.client.core.feature_level >= VERSION_PAGE_LEVEL:
+        return await read_after(resource, since, MapMachine.folkmoot_version_page, *args)
+    page, index = await read_after(resource, since, MapMachine.folkmoot_entry_page, *args)
+    keys, rows, more = page
+    return (keys, [row[0] for row in rows], [row[1] for row in rows], more), index
 
 
 class MapCopy:
@@ -71,13 +84,11 @@ class MapCopy:
         async def read_page(start: str, since: int) -> Page[_Row]:
             nonlocal loaded
             args = where.prefix, max(start, where.start), where.stop, PAGE_KEYS_MAX
-            (keys, rows, more), index = await read_after(
-                backlog.resource, since, MapMachine.folkmoot_entry_page, *args
-            )
-            loaded += _total_size(keys, map(itemgetter(0), rows))
+            (keys, data, versions, more), index = await _read_columns(backlog.resource, since, args)
+            loaded += _total_size(keys, data)
             self._check(loaded)
-            page = zip(keys, map(itemgetter(0, 1), rows), strict=True)
-            return page, next_start(keys, more), index
+            rows = zip(data, versions, strict=True)
+            return zip(keys, rows, strict=True), next_start(keys, more), index
 
         found = await read_pages(read_page, _row_of, where, since, backlog)
         previous = None if self.has_new_codec else self._state

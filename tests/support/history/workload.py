@@ -30,6 +30,7 @@ def reads(kind: str, random: Random, number: int) -> list[Operation]:
         *(("entry", [key]), ("contains", [key]), ("get_many", [["a", key]])),
         ("page", ["", random.choice(["", key]), random.choice([None, "c"]), 2, flags[0]]),
         ("folkmoot_entry_page", ["", random.choice(["", key]), None, 2]),
+        ("folkmoot_version_page", ["", key, None, 2]),
         ("nearest", [random.choice([None, key]), *flags]),
         *(("slice", [random.randrange(-2, 2), 99]), ("index", [b"x"])),
         *(("read", [random.choice([0, number]), 3]), ("leader", []), ("describe", [])),
