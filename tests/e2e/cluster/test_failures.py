@@ -135,7 +135,8 @@ async def test_rolling_restart_under_load(servers: LocalCluster) -> None:
 
 async def test_a_watch_misses_and_repeats_nothing_over_failovers(servers: LocalCluster) -> None:
     seen: list[int] = []
-    total = 600
+    written: list[int] = []
+    disturbed = anyio.Event()
     async with (
         folkmoot.open(servers.url) as writer_side,
         folkmoot.open(servers.url) as reader_side,
@@ -144,9 +145,11 @@ async def test_a_watch_misses_and_repeats_nothing_over_failovers(servers: LocalC
         async with reader_side.map("numbers").watch(key="n") as changes:
 
             async def write() -> None:
-                for number in range(total):
-                    await numbers.set("n", number)
+                while not disturbed.is_set() or len(written) < 600:
+                    await numbers.set("n", len(written))
+                    written.append(len(written))
                     await anyio.sleep(0.002)
+                await numbers.set("n", None)
 
             async def disturb() -> None:
                 await anyio.sleep(0.3)
@@ -158,6 +161,7 @@ async def test_a_watch_misses_and_repeats_nothing_over_failovers(servers: LocalC
                 follower.kill()
                 await anyio.sleep(1.0)
                 follower.start()
+                disturbed.set()
 
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(write)
@@ -167,10 +171,10 @@ async def test_a_watch_misses_and_repeats_nothing_over_failovers(servers: LocalC
                         assert isinstance(change, folkmoot.Changed), (
                             f"no session was lost: {change}"
                         )
-                        seen.append(change.value)
-                        if change.value == total - 1:
+                        if change.value is None:
                             break
-    assert seen == list(range(total))
+                        seen.append(change.value)
+    assert seen == written
 
 
 HOLDER = """
