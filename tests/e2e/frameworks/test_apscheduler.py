@@ -54,11 +54,12 @@ import sys, threading, folkmoot.sync
 from apscheduler.schedulers.background import BackgroundScheduler
 from folkmoot.integrations.apscheduler import only_one
 
-begun, scheduler = threading.Event(), BackgroundScheduler()
+begun = threading.Event()
+scheduler = BackgroundScheduler(job_defaults={"misfire_grace_time": 60})
 scheduler.add_job(lambda: (begun.set(), print("begun", flush=True), sys.stdin.read()))
-scheduler.add_job(int, "interval", seconds=0.01, misfire_grace_time=60)
+scheduler.add_job(int, "interval", seconds=0.01)
 only_one(scheduler, folkmoot.sync.open(sys.argv[1]), "exits")
-begun.wait()
+begun.wait(60)
 """
 
 
