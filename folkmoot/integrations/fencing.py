@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from folkmoot import UsageError
 from folkmoot.client.resource import Fence
-from folkmoot.core.protocol.joint_fence import external_token
 
 
 def token_of(grant: Fence | int) -> int:
@@ -16,7 +15,7 @@ def token_of(grant: Fence | int) -> int:
     Raises:
         UsageError: The token is not a positive integer. A malformed HTTP header gives token 0.
     """
-    token = grant if isinstance(grant, int) else external_token(grant.fence)
+    token = grant if isinstance(grant, int) else getattr(grant, "token", 0) or grant.fence[1]
     if type(token) is not int or token < 1:
         raise UsageError(f"{grant!r} has no fencing token: pass a held grant, or its token")
     return token

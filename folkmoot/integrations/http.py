@@ -22,7 +22,7 @@ import attrs
 
 from folkmoot import UsageError
 from folkmoot.client.resource import Fence
-from folkmoot.core.protocol.joint_fence import JointFence, external_token, grants_in, is_fence
+from folkmoot.core.protocol.joint_fence import JointFence, grants_in, is_fence
 from folkmoot.integrations._django_caches import create_caches
 
 FENCE = "Folkmoot-Fence"
@@ -39,7 +39,7 @@ class CallersGrant:
     @property
     def token(self) -> int:
         """The fencing token, for writes to other systems."""
-        return external_token(self.fence)
+        return self.fence.token if isinstance(self.fence, JointFence) else self.fence[1]
 
 
 @attrs.frozen

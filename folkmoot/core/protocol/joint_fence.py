@@ -35,11 +35,6 @@ class JointFence(tuple[Any, ...]):
         return fence
 
 
-def external_token(fence: tuple[int, int]) -> int:
-    """Return the fencing token that stands for a fence in other systems."""
-    return fence.token if isinstance(fence, JointFence) else fence[1]
-
-
 def is_fence(fields: Sequence[object]) -> bool:
     """Return whether these are the fields of a well-formed fence."""
     count, is_odd = divmod(len(fields), 2)

@@ -7,6 +7,8 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.protocol.levels import PROGRAM
+from folkmoot.core.replica.serving.admission import _premature
 from folkmoot.integrations import files, http
 
 GPUS = ["a", "b", "c"]
@@ -73,14 +75,21 @@ async def test_a_lease_cannot_be_combined_with_several_slots(cluster):
     assert await cluster.map("m").get("k") is None
 
 
-async def test_several_slots_are_not_sent_to_an_older_cluster(cluster):
+async def test_several_slots_are_not_sent_to_an_older_cluster(cluster, tmp_path):
     pool, data = cluster.pool("gpus", GPUS), cluster.map("m")
     async with pool.hold() as one, pool.hold(2) as two:
         with mock.patch.object(cluster.client.core, "feature_level", 9):
             await data.set("k", 1, fence=one)
+            files.write(tmp_path / "b", b"needs only the token", two)
             with pytest.raises(folkmoot.UsageError, match=r"level 10.*require\(held\)"):
                 await data.set("k", 2, fence=two)
             async with cluster.transaction() as transaction:
                 transaction.require(two)
                 transaction.do(data.set, "k", 3)
     assert await data.get("k") == 3
+
+
+def test_a_server_checks_the_level_of_a_fence_even_if_the_resource_was_deleted():
+    state, deleted = mock.Mock(levels={PROGRAM: 9}), {0: None}
+    assert _premature([[7, "set", [], [1, 2, 3, 4]]], state, deleted) == {0: 10}
+    assert _premature([[7, "set", [], [1, 2]]], state, deleted) == {}
