@@ -39,9 +39,10 @@ def test_a_fence_covers_every_slot_on_a_shared_directory(tmp_path):
         with suppress(LockLost), cluster.pool("gpus", range(3)).hold(3) as held:
             for number in range(20):
                 data.set("k", number, fence=held)
+            fence = held.fence  # taken before the client can know of the loss
             with ThreadPoolExecutor(1) as other:
                 other.submit(cluster.lock("gpus/slots/2").break_lock).result()
-                error = other.submit(data.set, "k", -1, fence=held.fence).exception()
+                error = other.submit(data.set, "k", -1, fence=fence).exception()
         assert isinstance(error, folkmoot.Fenced)
         assert data.get("k") == 19
 
