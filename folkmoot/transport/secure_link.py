@@ -15,6 +15,8 @@ from folkmoot.transport.tls import RECORD_BYTES, Tls
 class SecureLink(ProtocolLink):
     """One encrypted socket. Reading is paused from the handshake's end until `start_reading`."""
 
+    tls: Tls
+
     def __init__(
         self,
         owner: BaseTransport,
@@ -24,7 +26,7 @@ class SecureLink(ProtocolLink):
         tls: Tls,
     ) -> None:
         super().__init__(owner, buffer, frame_bytes_max, silence_max_s, lambda link: None)
-        self._tls = tls
+        self.tls = tls
         self._handshake_done = asyncio.Event()
 
     async def shake_hands(self) -> None:
@@ -34,8 +36,8 @@ class SecureLink(ProtocolLink):
             await anyio.lowlevel.checkpoint_if_cancelled()
             self._advance_handshake(b"")
             await self._handshake_done.wait()
-            if self.closed or self._tls.proof is None:
-                raise HandshakeFailed(self._tls)
+            if self.closed or self.tls.proof is None:
+                raise HandshakeFailed(self.tls)
         except BaseException:
             self.abort("no handshake")
             raise
@@ -44,8 +46,16 @@ class SecureLink(ProtocolLink):
         """Start reading, beginning with any data that arrived together with the handshake."""
         self._loop.call_soon(self._begin)
 
-    def idle_descriptor(self) -> None:
-        """Return None, because only the event loop may use the TLS state."""
+    def take_back_encrypted(self, unsent: bytes, decrypted: bytes, received: bytes) -> None:
+        """Like `take_back`, for a thread that has also used `tls`.
+
+        `unsent` and `received` are encrypted. `decrypted` arrived before `received`.
+        """
+        if unsent and self._transport is not None:
+            self._transport.write(unsent)
+        if decrypted:
+            self._deliver(decrypted)
+        self._receive(received)
 
     def _begin(self) -> None:
         self.buffer_updated(0)
@@ -54,17 +64,20 @@ class SecureLink(ProtocolLink):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the receive buffer, limited to one record's size during the handshake."""
-        return self._buffer[:RECORD_BYTES] if self._tls.proof is None else self._buffer
+        return self._buffer[:RECORD_BYTES] if self.tls.proof is None else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         """Continue the handshake, or decrypt and deliver data (called by the event loop)."""
-        tls = self._tls
-        if tls.proof is None:
+        if self.tls.proof is None:
             self._advance_handshake(self._buffer[:nbytes])
-            return
+        else:
+            self._receive(self._buffer[:nbytes])
+
+    def _receive(self, encrypted: bytes | memoryview) -> None:
+        tls = self.tls
         if self.closed:
             return  # a rejected peer may keep sending, so do not spend time decrypting
-        if data := tls.decrypt(self._buffer[:nbytes]):
+        if data := tls.decrypt(encrypted):
             self._deliver(data)
         if tls.failure:
             self.abort(f"connection lost: {tls.failure}")
@@ -80,12 +93,12 @@ class SecureLink(ProtocolLink):
         transport = self._transport
         if self._handshake_done.is_set() or transport is None or transport.is_closing():
             return
-        transport.write(self._tls.shake(data))
-        if self._tls.proof is not None or self._tls.failure:
+        transport.write(self.tls.shake(data))
+        if self.tls.proof is not None or self.tls.failure:
             self._pause()
             self._handshake_done.set()
 
     def _write(self, transport: asyncio.Transport, data: bytes) -> None:
-        transport.write(self._tls.encrypt(data))
-        if self._tls.failure:
-            self.abort(f"connection lost: {self._tls.failure}")
+        transport.write(self.tls.encrypt(data))
+        if self.tls.failure:
+            self.abort(f"connection lost: {self.tls.failure}")

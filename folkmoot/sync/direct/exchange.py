@@ -27,11 +27,16 @@ class Exchange:
     Subclasses implement `adopt`, for the case that the event loop has to finish the request.
     """
 
-    __slots__ = ("request", "results", "sent_at")
+    __slots__ = ("decrypted", "decrypted_bytes", "encrypted", "request", "results", "sent_at")
     request: LentRequest
     sent_at: float
     results: list[Any]
     """The return value of each step of `Loan.exchange` that has run. Initially empty."""
+    encrypted: bytes
+    """Only with TLS: the request as it is sent."""
+    decrypted: bytes
+    """Only with TLS: the plaintext of the first `decrypted_bytes` that were received."""
+    decrypted_bytes: int
 
     @property
     def is_published(self) -> bool:

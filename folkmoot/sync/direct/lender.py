@@ -51,6 +51,7 @@ class LoanPolicy:
         self._lender = lender
         self._client = client
         self._socket: Socket | None = None
+        self._loan_type: type[Loan]
         self._loans_left = 0.0
         self._turned_at = 0.0
         """When the client had last run in the event loop, as of the previous loan."""
@@ -104,12 +105,12 @@ class LoanPolicy:
             self._loans_left = 0
             self.back_off()
             return False
-        from folkmoot.sync.direct.loan import Loan, Socket  # imported late: it loads ctypes
-
         if self._socket is None or self._socket.link is not link:
+            from folkmoot.sync.direct.loan import Socket  # imported late: it loads ctypes
+
             assert isinstance(link, ProtocolLink), f"{link!r} has a descriptor"
-            self._socket = Socket(link, descriptor, *handles)
-        self.loan = Loan(client, self._socket)
+            self._socket, self._loan_type = Socket(link, descriptor, *handles), _loan_type(link)
+        self.loan = self._loan_type(client, self._socket)
         return True
 
     def take_back(self) -> None:
@@ -136,6 +137,17 @@ class LoanPolicy:
         is_due = client.core.due_at < loan.session.until
         if loan.was_adopted or is_due or client._failure is not None:
             client._take_turn()
+
+
+def _loan_type(link: ProtocolLink) -> type[Loan]:
+    """Return the class that lends this link. A plain link does not make the program load `ssl`."""
+    if link.tls is None:
+        from folkmoot.sync.direct.loan import Loan
+
+        return Loan
+    from folkmoot.sync.direct.secure_loan import SecureLoan
+
+    return SecureLoan
 
 
 def _needs_loop(client: SessionDriver[Any]) -> bool:

@@ -62,6 +62,11 @@ _send, _poll, _recv = _LIBC.send, _LIBC.poll, _LIBC.recv
 _NO_SIGPIPE = int(socket.MSG_NOSIGNAL)
 
 
+def in_order(*steps: Step) -> Step:
+    """Return a step that runs several others, whatever they return. It can be used only once."""
+    return partial(deque[object]((), 0).extend, map(call, steps))
+
+
 class _Acquisition(Protocol):
     def register(self) -> None:
         """Enter the claim into the client's request table."""
@@ -87,7 +92,6 @@ class Socket:
             *(_PollEntry(one, select.POLLIN) for one in (descriptor, wakeup_fd))
         )
         self.received = memoryview(buffer)
-        self.send = partial(_send, descriptor)
         self.wait = partial(_poll, ctypes.byref(entries), ctypes.c_ulong(2), REPLY_WAIT_MS)
         self._descriptor, self._buffer = descriptor, buffer
         self.receive = self.receiving_at(0)
@@ -95,6 +99,11 @@ class Socket:
         # calling thread does not also wake the loop.
         self.mute = partial(epoll.modify, descriptor, 0)
         self.unmute = partial(epoll.modify, descriptor, select.EPOLLIN)
+
+    def round_trip(self, data: bytes) -> tuple[Step, ...]:
+        """Return the steps that send `data`, wait for a reply, and receive it."""
+        send = partial(_send, self._descriptor, data, ctypes.c_size_t(len(data)), _NO_SIGPIPE)
+        return self.mute, send, self.wait, self.receive, self.unmute
 
     def receiving_at(self, start: int) -> Step:
         """Return the step that receives into `received`, from `start` on."""
@@ -139,11 +148,7 @@ class Loan:
             self._acquire,
             partial(setattr, self, "pending", exchange),
             before,
-            sock.mute,
-            partial(sock.send, frame, ctypes.c_size_t(len(frame)), _NO_SIGPIPE),
-            sock.wait,
-            sock.receive,
-            sock.unmute,
+            *sock.round_trip(frame),
             self._release,
         )
         self._run(steps, results)
@@ -174,12 +179,9 @@ class Loan:
         if self.client.now() >= self.session.until:
             return False
         request = answered.request
-        changes: list[Step] = [partial(setattr, self, "progress", request.progress)]
-        changes += request.changes
+        changes = in_order(partial(setattr, self, "progress", request.progress), *request.changes)
         self._turns[turn := object()] = True  # no other thread knows this key
-        return self.exchange(
-            turn, exchange, partial(deque[object]((), 0).extend, map(call, changes))
-        )
+        return self.exchange(turn, exchange, changes)
 
     def commit(self, exchange: Exchange, *changes: Step) -> bool:
         """Mark the answered request as complete, and run `changes` in the same atomic step.
@@ -222,7 +224,7 @@ class Loan:
                     return  # the event loop will get the same socket error, and handle it
             raise
 
-    # This method runs in the event loop.
+    # These methods run in the event loop.
 
     def end(self) -> None:
         """Return the session to the event loop, interrupting any thread that waits for a reply.
@@ -248,8 +250,10 @@ class Loan:
             with suppress(OSError):
                 sock.unmute()  # a step may have failed halfway
             sent_bytes = max(results[SENT], 0) if len(results) > SENT else 0
-            received_bytes = exchange.received_bytes
+            received = sock.received[: exchange.received_bytes].tobytes()
             exchange.request.adopt(exchange.adopt(), exchange.sent_at)
-            sock.link.take_back(
-                exchange.request.frame[sent_bytes:], sock.received[:received_bytes].tobytes()
-            )
+            self._return_link(exchange, sent_bytes, received)
+
+    def _return_link(self, exchange: Exchange, sent_bytes: int, received: bytes) -> None:
+        """Let the link continue with what the thread has not sent, and all that it has received."""
+        self._socket.link.take_back(exchange.request.frame[sent_bytes:], received)
