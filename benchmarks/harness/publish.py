@@ -32,10 +32,14 @@ ONE_HOST = {
     "get-new-proxy": ["redis-synced"],
     "cache-hit": ["redis-synced"],
     "quota": ["redis-synced"],
+    "threads": ["redis-pair"],
+    "tasks": ["redis-pair"],
     "workers-lock": ["redis-unsynced"],
     "script-closed": ["redis-unsynced"],
     "web-lock": ["redis"],
     "web-contended": ["redis", "redis-polling"],
+    "web-threads": ["redis"],
+    "web-async": ["redis"],
     "watchers-100": ["etcd", "redis"],
     "watchers-1000": ["etcd", "redis"],
 }
@@ -53,6 +57,7 @@ HEADLINES = {
     "mutex": "One machine: acquire and release a mutex",
     "set": "One machine: durable write",
     "web-lock": "Four Flask workers: lock, read and write",
+    "web-async": "One async FastAPI worker: the same",
     "C64w" + TLS: "Three servers with TLS, 64 connections: write",
     "C64l" + TLS: "The same: lock and release",
 }

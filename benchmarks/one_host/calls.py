@@ -1,4 +1,4 @@
-"""`calls.py SYSTEM FOLDER`: one blocking client of Folkmoot or Redis, for `everyday.py`.
+"""`calls.py SYSTEM FOLDER`: one client of Folkmoot or Redis, for `everyday.py`.
 
 It prints its rows in JSON. Each line of input then gives a row and the seconds of a turn, and is
 answered with the turn's number of calls and duration.
@@ -6,24 +6,28 @@ answered with the turn's number of calls and duration.
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import json
 import os
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
 import folkmoot.sync
 from benchmarks.harness import redis_server, secure
 from benchmarks.harness.secure import Call
+from benchmarks.one_host.async_calls import Payment, payment
 from benchmarks.one_host.workers import VALUE, hold
 
 RECORD = {"name": "x" * 40, "limit": 10, "tags": ["a", "b"]}
 BATCH = {str(key): VALUE for key in range(1000)}
 PAIR = {"a": 1, "b": 2}
 PERMITS = 3
+THREADS, TASKS = 4, 32
 REDIS_QUOTA = """
 local used = redis.call('INCR', KEYS[1])
 if used == 1 then redis.call('EXPIRE', KEYS[1], ARGV[2]) end
@@ -48,8 +52,41 @@ def repeat(call: Call, seconds: float) -> tuple[int, float]:
     return done, spent
 
 
-def new_names() -> Callable[[], str]:
-    return map(str, itertools.count(os.getpid() << 32)).__next__
+def repeat_in_threads(call: Call, seconds: float) -> tuple[int, float]:
+    """Like `repeat`, in `THREADS` threads at once."""
+    with ThreadPoolExecutor(THREADS) as pool:
+        start = time.perf_counter()
+        done = sum(count for count, _ in pool.map(partial(repeat, call), [seconds] * THREADS))
+        return done, time.perf_counter() - start
+
+
+def repeat_in_tasks(
+    system: str, folder: str, new_name: Callable[[], str], seconds: float
+) -> tuple[int, float]:
+    """Like `repeat`, for the README's example in `TASKS` tasks that share one async client."""
+
+    async def work(pay_once: Payment, ends_at: float) -> int:
+        done = 0
+        while not done or time.perf_counter() < ends_at:
+            await pay_once(new_name())
+            done += 1
+        return done
+
+    async def turn(pay_once: Payment, seconds: float) -> tuple[int, float]:
+        start = time.perf_counter()
+        counts = await asyncio.gather(*(work(pay_once, start + seconds) for _ in range(TASKS)))
+        return sum(counts), time.perf_counter() - start
+
+    async def connect_and_measure() -> tuple[int, float]:
+        async with payment(system, folder) as pay_once:
+            await turn(pay_once, 0)  # opens the connections
+            return await turn(pay_once, seconds)
+
+    return asyncio.run(connect_and_measure())
+
+
+def new_names(prefix: str = "") -> Callable[[], str]:
+    return map(f"{prefix}{{}}".format, itertools.count(os.getpid() << 32)).__next__
 
 
 def folkmoot_calls(url: str) -> dict[str, Call]:
@@ -140,10 +177,13 @@ def main(system: str, folder: str) -> None:
     calls = (
         redis_calls(folder, system) if is_redis else folkmoot_calls(f"shared://{folder}/{system}")
     )
-    print(json.dumps(list(calls)), flush=True)
+    turns = {row: partial(repeat, call) for row, call in calls.items()}
+    turns["threads"] = partial(repeat_in_threads, calls["readme"])
+    turns["tasks"] = partial(repeat_in_tasks, system, folder, new_names("task/"))
+    print(json.dumps(list(turns)), flush=True)
     for line in sys.stdin:
         row, seconds = line.split()
-        print(json.dumps(repeat(calls[row], float(seconds))), flush=True)
+        print(json.dumps(turns[row](float(seconds))), flush=True)
 
 
 if __name__ == "__main__":

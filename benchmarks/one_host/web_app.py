@@ -34,6 +34,7 @@ def folkmoot_handlers(directory: str) -> Handlers:
 
     return {
         "web-lock": charge,
+        "web-threads": charge,
         "web-mutex": charge_under_mutex,
         "web-contended": partial(charge, lock_name="contended"),
         "web-flag": lambda _: flags.get("beta"),
@@ -53,6 +54,7 @@ def redis_handlers(folder: str, poll_s: float) -> Handlers:
 
     return {
         "web-lock": charge,
+        "web-threads": charge,
         "web-mutex": charge,
         "web-contended": partial(charge, lock_name="contended"),
         "web-flag": lambda _: data.get("beta"),

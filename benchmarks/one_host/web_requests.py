@@ -1,7 +1,8 @@
-"""Flask handlers under gunicorn, on shared:// beside Redis (Linux only).
+"""Flask and FastAPI handlers, on shared:// beside Redis (Linux only).
 
-Four sync workers serve eight connections from ApacheBench. Redis syncs its data but not its locks,
-as Folkmoot does. Results are saved in benchmarks/results/. TMPDIR selects the disk.
+Four sync workers, one worker with threads, or one async worker serve eight connections from
+ApacheBench. Redis syncs its data but not its locks, as Folkmoot does. Results are saved in
+benchmarks/results/. TMPDIR selects the disk.
 """
 
 from __future__ import annotations
@@ -26,23 +27,37 @@ REQUESTS_MIN = 200
 """The fewest requests in a turn, so that its p99 is not simply the slowest request."""
 
 
-@contextmanager
-def gunicorn(folder: str, checkout: str) -> Iterator[tuple[str, list[int]]]:
-    """Serve `web_app.py`. Once all workers are ready, yield its URL and their process IDs."""
+def gunicorn(folder: str, checkout: str, descriptor: int, *options: str) -> list[str]:
+    """Return the interpreter's arguments that serve `web_app.py`."""
     # Leave the user's control socket alone. Older versions lack the flag, but ignore this setting.
     settings = Path(folder, "gunicorn.conf.py")
     settings.write_text("control_socket_disable = True\n")
+    return [
+        "-m", "gunicorn", *options, "--bind", f"fd://{descriptor}", "--config", str(settings),
+        "--log-level", "error", f"benchmarks.one_host.web_app:create({folder!r}, {checkout!r})",
+    ]  # fmt: skip
+
+
+def server_of(row: str, folder: str, checkout: str, descriptor: int) -> tuple[list[str], int]:
+    """Return the interpreter's arguments for a row's web server, and its number of workers."""
+    if row == "web-async":
+        return ["-m", "benchmarks.one_host.web_async_app", folder, checkout, str(descriptor)], 1
+    if row == "web-threads":
+        return gunicorn(folder, checkout, descriptor, f"--threads={CONNECTIONS}"), 1
+    return gunicorn(folder, checkout, descriptor, f"--workers={WORKERS}"), WORKERS
+
+
+@contextmanager
+def site(row: str, folder: str, checkout: str) -> Iterator[tuple[str, list[int]]]:
+    """Serve a row. Once all workers are ready, yield the URL and their process IDs."""
     with socket.create_server((HOST, 0)) as listener:
-        command = [
-            *baseline.python(checkout), "-m", "gunicorn", "--workers", str(WORKERS),
-            "--bind", f"fd://{listener.fileno()}", "--config", str(settings),
-            "--log-level", "error", f"benchmarks.one_host.web_app:create({folder!r}, {checkout!r})",
-        ]  # fmt: skip
+        arguments, count = server_of(row, folder, checkout, listener.fileno())
+        command = supervised([*baseline.python(checkout), *arguments])
         with subprocess.Popen(
-            supervised(command), stdout=subprocess.PIPE, pass_fds=[listener.fileno()]
+            command, stdout=subprocess.PIPE, pass_fds=[listener.fileno()]
         ) as server:
             try:
-                workers = [rounds.reply(server) for _ in range(WORKERS)]
+                workers = [rounds.reply(server) for _ in range(count)]
                 yield f"http://{HOST}:{listener.getsockname()[1]}", workers
             finally:
                 server.terminate()
@@ -73,25 +88,29 @@ class Load:
 
 
 def measure(results: report.Results, folder: str, rows: list[str], peers: list[str]) -> None:
-    with ExitStack() as stack:
-        checkouts = ["folkmoot", *baseline.systems()]
-        servers = rounds.start_servers(stack, folder, [*checkouts, "redis", "redis-polling"])
-        sites = {one: stack.enter_context(gunicorn(folder, one)) for one in checkouts}
+    checkouts = ["folkmoot", *baseline.systems()]
 
-        def turn(system: str, row: str) -> rounds.Turn:
+    def measure_row(row: str, stack: ExitStack) -> None:
+        sites = {one: stack.enter_context(site(row, folder, one)) for one in checkouts}
+        turns = {}
+        for system in rounds.systems_of(row, peers):
             url, workers = sites.get(system, sites["folkmoot"])
-            return rounds.with_cpu(Load(f"{url}/{system}/{row}", folder), workers, servers[system])
+            load = Load(f"{url}/{system}/{row}", folder)
+            turns[system] = rounds.with_cpu(load, workers, servers[system])
+        rounds.alternate(results, row, turns)
 
+    with ExitStack() as stack:
+        servers = rounds.start_servers(stack, folder, [*checkouts, "redis", "redis-polling"])
         for row in rows:
-            turns = {system: turn(system, row) for system in rounds.systems_of(row, peers)}
-            rounds.alternate(results, row, turns)
+            with ExitStack() as row_stack:
+                measure_row(row, row_stack)
 
 
 def main() -> None:
     arguments = rounds.parser("web_requests", __doc__, list(report.WEB_REQUESTS)).parse_args()
     if shutil.which("ab") is None:
         sys.exit("ApacheBench is not installed (Debian: apt install apache2-utils)")
-    for name in "redis", "flask", "gunicorn":
+    for name in "redis", "flask", "gunicorn", "fastapi", "uvicorn":
         if reason := rounds.missing(name):
             sys.exit(reason)
     rounds.run(measure, arguments, arguments.only, ["redis"])

@@ -10,7 +10,8 @@ borrower. So a borrower holds no lock while Python code runs, and changes shared
 sequences of C calls that nothing can interrupt.
 
 Read `lender.py` first, then `loan.py` and `exchange.py`. `calls.py` has reads and writes,
-`locks.py` has locks, and `patches.py` detects mocked methods. See docs/internals/blocking.md.
+`locks.py` has locks, `secure_loan.py` adds TLS, and `patches.py` detects mocked methods. See
+docs/internals/blocking.md.
 
 May import `sync`.
 """

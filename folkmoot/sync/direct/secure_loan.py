@@ -23,9 +23,12 @@ from folkmoot.transport.secure_link import SecureLink
 if TYPE_CHECKING:
     from folkmoot.client.driver import SessionDriver
 
-TLS_WAIT_S = 0.25
-"""How long the event loop waits for a thread that is encrypting or decrypting. That takes
-microseconds, unless a signal handler or a finalizer runs meanwhile.
+TLS_WAIT_S, TLS_WAITS = 0.01, 25
+"""How long and how often the event loop waits for a thread that is encrypting or decrypting.
+
+That takes microseconds, unless a signal handler or a finalizer runs meanwhile, or the thread has to
+wait for the GIL. The loop needs the GIL after each of its waits, so busy threads delay both alike
+and do not cost the connection.
 """
 
 
@@ -109,7 +112,8 @@ class SecureLoan(Loan):
     # This method runs in the event loop.
 
     def _return_link(self, exchange: Exchange, sent_bytes: int, received: bytes) -> None:
-        if self._tls_lock.acquire(timeout=TLS_WAIT_S) and not self._is_inside_tls:
+        is_free = any(self._tls_lock.acquire(timeout=TLS_WAIT_S) for _ in range(TLS_WAITS))
+        if is_free and not self._is_inside_tls:
             unsent, rest = exchange.encrypted[sent_bytes:], received[exchange.decrypted_bytes :]
             self._link.take_back_encrypted(unsent, exchange.decrypted, rest)
         else:

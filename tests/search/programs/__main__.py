@@ -49,13 +49,14 @@ def main(argv: list[str] | None = None) -> int:
     add("--first", type=int, default=0, help="begin with this seed (default: 0)")
     add("--step", choices=USES, default="", metavar="NAME", help="only this kind of step")
     add("--blocking", action="store_true", help="test folkmoot.sync, in real time")
+    add("--link", choices=blocking.LINKS, default="shared", help="how --blocking connects")
     arguments = parser.parse_args(argv)
     logging.root.addHandler(logging.NullHandler())  # sessions are lost on purpose
     count = arguments.seeds or (None if arguments.seconds else 100)
     seconds = arguments.seconds or math.inf
     if arguments.blocking:
         first, count = (arguments.first, count) if arguments.seed is None else (arguments.seed, 1)
-        with blocking.serving() as rival:
+        with blocking.serving(arguments.link) as rival:
             return _run_many(first, count, seconds, _blocking_suite(rival, arguments.step))
     if arguments.seed is not None:
         print("\n".join(_run(arguments.seed, arguments.step).simulation.story))

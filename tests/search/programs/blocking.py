@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 from types import FrameType
 from typing import Any
@@ -37,11 +38,14 @@ from folkmoot.primitives.maps import _modify_turns
 from folkmoot.sync.runtime import thread
 from tests.search.programs import blocking_calls, blocking_endings, blocking_readers
 from tests.search.programs.run import Wrong
+from tests.support.sync.secure_server import secure_server
 
 WITHIN_S = 20.0
 """A wait that takes longer hangs."""
 INTERRUPTS = ("ctrl-c", "time limit", "real signal")
 FAULTS = (*INTERRUPTS, "call", "wake", "fork", "disconnect", "expire", "evict")
+LINKS = ("shared", "certificate", "token")
+"""How clients connect. The last two use TLS."""
 LOSSES = (folkmoot.GrantLost, folkmoot.NotHeld, folkmoot.Fenced)
 CLOSING_PROGRAM = f"""
 import asyncio, sys, time, folkmoot
@@ -99,13 +103,20 @@ def at_point(point: int, handler: Callable[[], object], function: Callable[[], o
 class Rival:
     """An async client in a thread of its own, which never wakes the loop of `folkmoot.sync`."""
 
-    def __init__(self, url: str) -> None:
-        self.url = url
+    def __init__(self, url: str, **options: str) -> None:
+        self.url, self.options = url, options
+        """The other arguments of `open()`: the certificates' directory, and a token."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
-        self.cluster = folkmoot.open(url, name="rival")
+        self.cluster = folkmoot.open(url, name="rival", **options)
         self.call(self.cluster.start)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which another process can connect."""
+        names = {"tls": "FOLKMOOT_TLS_DIRECTORY", "token": "FOLKMOOT_TLS_TOKEN"}
+        return os.environ | {names[name]: value for name, value in self.options.items()}
 
     def start(self, function: Callable[[], Any]) -> Future[Any]:
         async def run() -> Any:
@@ -124,14 +135,15 @@ class Rival:
 
 
 @contextmanager
-def serving() -> Iterator[Rival]:
-    """Run a server for any number of programs."""
-    with tempfile.TemporaryDirectory() as folder:
-        rival = Rival(f"shared://{folder}/data")
-        try:
-            yield rival
-        finally:
-            rival.close()
+def serving(link: str = "shared") -> Iterator[Rival]:
+    """Run a server for any number of programs. `link` is one of `LINKS`."""
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        url, options = f"shared://{folder}/data", {}
+        if link != "shared":
+            url, options = stack.enter_context(secure_server(Path(folder), link == "token"))
+        rival = Rival(url, **options)
+        stack.callback(rival.close)
+        yield rival
 
 
 @attrs.frozen(kw_only=True)
@@ -248,6 +260,12 @@ class Program(blocking_calls.Calls):
     def with_lock(self) -> None:
         with self.lock as grant:
             self.body(grant)
+
+    def fenced_write(self) -> None:
+        """Only for the sweeps, in which `body` never writes."""
+        with self.lock as grant:
+            self.holds(grant)
+            self.write(fence=grant)
 
     def hold(self) -> None:
         timeout = self.random.choice((None, 0, 0.001, 10))
@@ -407,7 +425,9 @@ class Program(blocking_calls.Calls):
     @contextmanager
     def closed_loop(self) -> Iterator[None]:
         command = [sys.executable, "-c", CLOSING_PROGRAM, self.rival.url, self.lock.name]
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, env=self.rival.environment
+        ) as process:
             try:
                 yield
                 self.demand(process.stdout.readline() == b"closed\n", "no loop was closed")
@@ -513,7 +533,7 @@ def program(rival: Rival, seed: int, plan: Plan) -> Iterator[Program]:
     """Return a program with a new session. Raises Wrong at the end if it has found a problem."""
     hook = sys.unraisablehook
     with (
-        folkmoot.sync.open(rival.url, name=f"p{next(_RUNS)}") as cluster,
+        folkmoot.sync.open(rival.url, name=f"p{next(_RUNS)}", **rival.options) as cluster,
         warnings.catch_warnings(),
     ):
         # An interruption can fall between creating one of these objects and using it.

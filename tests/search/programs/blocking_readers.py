@@ -61,7 +61,9 @@ class Reading:
     def perform(self):
         with ExitStack() as stack:
             stack.enter_context(mock.patch.object(logging.getLogger("folkmoot.client"), "error"))
-            self.cluster = stack.enter_context(folkmoot.sync.open(self.rival.url))
+            self.cluster = stack.enter_context(
+                folkmoot.sync.open(self.rival.url, **self.rival.options)
+            )
             self.resource = getattr(self.cluster, self.plan.source)(self.name)
             self.open(stack, buffer=BUFFER if self.plan.ending == "overflow" else None)
             for step in (*self.plan.steps, self.plan.ending):

@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from folkmoot.client.session.claim_states import State
+from folkmoot.sync.direct.lender import LoanPolicy
 from folkmoot.sync.direct.loan import Loan
 from tests.search.programs import blocking, blocking_calls, blocking_readers
 from tests.search.programs.blocking import Plan, Program, Rival
@@ -30,13 +31,22 @@ LONG_STEPS = {"new_name", "typed_value", *blocking_calls.STEPS} - {
 
 
 @pytest.fixture(scope="module")
-def rival() -> Iterator[Rival]:
-    with blocking.serving() as found:
+def rival(request) -> Iterator[Rival]:
+    with blocking.serving(getattr(request, "param", "shared")) as found:
         yield found
+
+
+with_tls = pytest.mark.parametrize("rival", ["token"], indirect=True)
 
 
 def test_programs_find_nothing(rival: Rival) -> None:
     for seed in range(scaled(10, 100)):
+        blocking.run(rival, seed)
+
+
+@with_tls
+def test_programs_find_nothing_over_tls(rival: Rival) -> None:
+    for seed in range(100, 100 + scaled(4, 100)):
         blocking.run(rival, seed)
 
 
@@ -116,12 +126,47 @@ def lend(program: Program, step: str) -> None:
     ],
 )
 def test_a_fault_at_every_point_of_the_direct_path(rival: Rival, step: str, fault: str) -> None:
+    strike_at_every_point(rival, step, fault, lend)
+
+
+@on_linux
+@with_tls
+@pytest.mark.parametrize(
+    ("step", "fault"),
+    [
+        *itertools.product(["write", "with_lock"], ["time limit", "call", "disconnect"]),
+        *itertools.product(["read", "awaited_lock", "transaction", "job"], ["time limit"]),
+        *itertools.product(["read", "awaited_lock"], ["wake"]),
+        ("write", "fork"),
+        ("with_lock", "expire"),
+    ],
+)
+def test_a_fault_at_every_point_over_tls(rival: Rival, monkeypatch, step: str, fault: str) -> None:
+    monkeypatch.setattr("folkmoot.sync.direct.secure_loan.TLS_WAITS", 1)
+    strike_at_every_point(rival, step, fault, lend)
+
+
+@pytest.mark.parametrize(
+    ("step", "fault"),
+    [
+        *itertools.product(["write"], ["time limit", "call", "fork", "disconnect", "expire"]),
+        *itertools.product(["overwrite_and_read", "typed_value"], ["time limit", "call"]),
+        *itertools.product(["timed_write", "rejected_write", "batch"], ["time limit"]),
+        *itertools.product(["fenced_write"], ["time limit", "evict", "expire"]),
+    ],
+)
+def test_a_fault_at_every_point_without_a_loan(rival: Rival, monkeypatch, step, fault) -> None:
+    monkeypatch.setattr(LoanPolicy, "want", _nothing)
+    strike_at_every_point(rival, step, fault, Program.take_step)
+
+
+def strike_at_every_point(rival: Rival, step: str, fault: str, prepare) -> None:
     with blocking.program(rival, 0, Plan(steps=(step,), faults=(fault,))) as program:
         program.random.random = lambda: 1.0  # each step takes the same route
         program.random.choice = lambda choices: choices[0]
         stride = 15 if fault in SLOW_FAULTS else scaled(4, 1) if step in LONG_STEPS else 1
         for point in itertools.count(0, scaled(3, 1) * stride):
-            lend(program, step)
+            prepare(program, step)
             struck = program.counts[fault]
             program.take_step(step, fault, point)
             if program.counts[fault] == struck:

@@ -19,12 +19,14 @@ MARKS = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll"),
 ]
+LINKS = ["shared", pytest.param("token", marks=pytest.mark.rotating)]
+"""Arguments of `serving()`: a plain connection, and one with TLS."""
 
 
 @contextmanager
-def connected(url: str, monkeypatch: pytest.MonkeyPatch, **options: Any) -> Iterator[Any]:
+def connected(rival: Any, monkeypatch: pytest.MonkeyPatch, **options: Any) -> Iterator[Any]:
     monkeypatch.delitem(sys.modules, "opentelemetry.sdk", raising=False)
-    with folkmoot.sync.open(url, **options) as cluster:
+    with folkmoot.sync.open(rival.url, **rival.options, **options) as cluster:
         cluster.wait_ready()
         yield cluster
 

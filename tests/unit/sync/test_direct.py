@@ -24,20 +24,28 @@ from folkmoot.primitives.values.interruption import raise_interruption
 from folkmoot.sync.direct import lender
 from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import Rival, serving
-from tests.support.sync.direct import MARKS, WITHIN_S, connected, directly, lent, within_one_loan
+from tests.support.sync.direct import (
+    LINKS,
+    MARKS,
+    WITHIN_S,
+    connected,
+    directly,
+    lent,
+    within_one_loan,
+)
 
 pytestmark = MARKS
 
 
-@pytest.fixture(scope="module")
-def rival() -> Iterator[Rival]:
-    with serving() as found:
+@pytest.fixture(scope="module", params=LINKS)
+def rival(request) -> Iterator[Rival]:
+    with serving(request.param) as found:
         yield found
 
 
 @pytest.fixture
 def cluster(rival: Rival, monkeypatch: pytest.MonkeyPatch) -> Iterator[folkmoot.sync.Cluster]:
-    with connected(rival.url, monkeypatch) as cluster:
+    with connected(rival, monkeypatch) as cluster:
         yield cluster
 
 
@@ -163,7 +171,8 @@ with folkmoot.sync.open(sys.argv[1]) as cluster:
 
 
 def test_a_static_interpreter_uses_the_event_loop(rival: Rival) -> None:
-    subprocess.run([sys.executable, "-c", WITHOUT_CTYPES, rival.url], check=True, timeout=WITHIN_S)
+    command = [sys.executable, "-c", WITHOUT_CTYPES, rival.url]
+    subprocess.run(command, check=True, timeout=WITHIN_S, env=rival.environment)
 
 
 def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Cluster) -> None:

@@ -18,7 +18,15 @@ from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX
 from folkmoot.sync.direct import loan as loans
 from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import TimeLimit, serving
-from tests.support.sync.direct import ATTEMPTS, MARKS, WITHIN_S, connected, lent, within_one_loan
+from tests.support.sync.direct import (
+    ATTEMPTS,
+    LINKS,
+    MARKS,
+    WITHIN_S,
+    connected,
+    lent,
+    within_one_loan,
+)
 from tools.generate_sync import CLASSES, direct_methods
 
 pytestmark = MARKS
@@ -28,16 +36,16 @@ DIRECT = sorted(
 )
 
 
-@pytest.fixture(scope="module")
-def rival():
-    with serving() as found:
+@pytest.fixture(scope="module", params=LINKS)
+def rival(request):
+    with serving(request.param) as found:
         yield found
 
 
 @pytest.fixture
 def cluster(rival, monkeypatch):
     monkeypatch.setattr(loans, "REPLY_WAIT_MS", 1000)  # a slow disk must not wake the loop
-    with connected(rival.url, monkeypatch) as cluster:
+    with connected(rival, monkeypatch) as cluster:
         yield cluster
 
 

@@ -13,7 +13,7 @@ from folkmoot.sync.direct import loan as loans
 from folkmoot.sync.direct import waiting
 from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import serving
-from tests.support.sync.direct import ATTEMPTS, MARKS, WITHIN_S, connected, lent
+from tests.support.sync.direct import ATTEMPTS, LINKS, MARKS, WITHIN_S, connected, lent
 
 pytestmark = MARKS
 NAMES = map(str, itertools.count())
@@ -26,15 +26,15 @@ KINDS = {
 """For each kind of wait: its proxy, the rival's method, and the waiter's."""
 
 
-@pytest.fixture(scope="module")
-def rival():
-    with serving() as found:
+@pytest.fixture(scope="module", params=LINKS)
+def rival(request):
+    with serving(request.param) as found:
         yield found
 
 
 @pytest.fixture(params=["process", "heartbeat"])
 def cluster(rival, monkeypatch, request):
-    with connected(rival.url, monkeypatch, session_lifetime=request.param) as cluster:
+    with connected(rival, monkeypatch, session_lifetime=request.param) as cluster:
         yield cluster
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ssl
 from pathlib import Path
+from types import FunctionType
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -71,7 +73,7 @@ def test_an_error_of_another_socket_is_a_failure_and_is_not_raised(
         raise BrokenPipeError(32, "Broken pipe")
 
     data = client.encrypt(b"a")
-    monkeypatch.setattr(f"ssl.SSLObject.{failing}", fail)
+    monkeypatch.setattr(ssl.SSLObject, failing, FunctionType(fail.__code__, vars(ssl)))
     assert getattr(server, method)(data) == b""
     assert server.failure == "TLS: Broken pipe"
 
