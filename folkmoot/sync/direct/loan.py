@@ -57,6 +57,7 @@ Step = Callable[[], object]
 NO_STEP: Step = int
 
 _is_not_false = partial(is_not, False)
+_exhaust = deque[object]((), 0).extend
 _LIBC = ctypes.CDLL(None)
 _send, _poll, _recv = _LIBC.send, _LIBC.poll, _LIBC.recv
 _NO_SIGPIPE = int(socket.MSG_NOSIGNAL)
@@ -64,7 +65,7 @@ _NO_SIGPIPE = int(socket.MSG_NOSIGNAL)
 
 def in_order(*steps: Step) -> Step:
     """Return a step that runs several others, whatever they return. It can be used only once."""
-    return partial(deque[object]((), 0).extend, map(call, steps))
+    return partial(_exhaust, map(call, steps))
 
 
 class _Acquisition(Protocol):
