@@ -352,9 +352,7 @@ class ClusterCoordination(ClusterPrimitives):
           code that uses it is not awaited.
         - Grants that this process has taken over but not yet acquired are included.
         - In the sync API, a holder that requests another grant meanwhile gets `ClosedError`.
-        - A mutex is awaited until `release()`, unless the calling thread acquired it. On
-          `shared://`, the new process must acquire a mutex as a mutex and a lock as a lock. The
-          other form waits until `within` has passed.
+        - A mutex is awaited until `release()`, unless the calling thread acquired it.
         - A lease's block, or a block with `lease=`, is stopped and awaited. The lease keeps its
           grants.
         - A write or transaction in flight may have been applied, so check before retrying.

@@ -27,8 +27,8 @@ this many of the loop's sleeps in a row.
 UNRELATED_SLEEP_WEIGHT = 0.25
 """How much one of those sleeps counts if the loop had woken for something other than this session.
 
-At full weight, sessions with alternating calls, such as a mutex's and the main one, would keep each
-other backed off. At zero, a busy loop would keep lending a socket that nobody uses.
+At full weight, two clusters with alternating calls would keep each other backed off.
+At zero, a busy loop would keep lending a socket that nobody uses.
 """
 PAUSE_CALLS_MAX = 255
 """The longest backoff: how many calls go through the event loop before calling threads again ask to

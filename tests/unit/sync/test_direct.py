@@ -262,7 +262,7 @@ NEIGHBOURS = {
 def test_blocks_that_make_calls_need_no_event_loop(
     cluster, monkeypatch, guard, calls, neighbour
 ) -> None:
-    """A mutex has its own session. Sessions on one loop must not keep each other backed off."""
+    """Neither a backoff nor background work keeps a block off the direct path."""
     monkeypatch.setattr("folkmoot.sync.direct.loan.REPLY_WAIT_MS", 1000 * WITHIN_S)
     loop, posts = thread.this_process().thread, []
     post = loop.post
