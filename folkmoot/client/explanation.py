@@ -34,7 +34,11 @@ _LEASE_ENDS = {
     "rights revoked": "the lease ended because a permission that it was using was revoked",
     "restored": "the cluster was restored from a backup, which ends all leases",
 }
-_OF_SCHEDULES = {"granted": "started a run", "released": "ended its run"}
+_OF_SCHEDULES = {
+    "granted": "started a run",
+    "released": "ended its run",
+    "failed": "failed its run",
+}
 _OF_QUEUES = ("returned", "dead-lettered", "retried", "discarded")
 _HEALTHY_SILENCE = 0.7
 """The fraction of the session timeout that separates a normal close from an abandoned session.
@@ -149,8 +153,8 @@ class Happening:
     what: str
     """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "deadlock",
     "left", "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new
-    Raft leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), "bulk deletion"
-    (such as `clear()`), or a custom machine's note.
+    Raft leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), "failed" (a
+    schedule's run), "bulk deletion" (such as `clear()`), or a custom machine's note.
     """
     text: str
     """A sentence that describes the event and its cause."""
@@ -182,7 +186,8 @@ class Explanation:
         Returns:
             A description, or `None` if the grant is still held or is no longer in the journal.
         """
-        ends = ("released", "lost", "taken", "handed over", "unclaimed")
+        ends = ["released", "lost", "taken", "handed over", "unclaimed"]
+        ends += ["failed"] if self.type == "schedule" else []
         was_granted = False
         for one in self.happenings:
             if one.token == token and one.what in ends:
@@ -217,10 +222,14 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
     sessions = {fields[0]: LostSession.of(fields) for fields in told["sessions"]}
     held = {fields[3] for fields in told["happenings"] if fields[2] == "lost"}
     discards = {fields[1] for fields in told["happenings"] if fields[2] == "discarded"}
+    is_schedule = told["type"] == "schedule"
+    failed = {fields[5] for fields in told["happenings"] if fields[2] == "failed" and is_schedule}
     found = [
         _happening(fields, sessions, told["type"])
         for fields in told["happenings"]
         if fields[2] != "left" or fields[3] not in held
+        # A failed run also releases its grant.
+        if fields[2] != "released" or fields[5] not in failed
         # Discarding all of a queue's dead letters records both a "discarded" event and a bulk
         # deletion at one log index. Show only the "discarded" event.
         if fields[2] != BULK_DELETION or fields[1] not in discards
@@ -250,7 +259,7 @@ def _happening(
     who = _short(client) or (f"session {session}" if session else "")
     text = _sentence(what, who, token, waited_ms / 1000, why, _short(by))
     if kind == "schedule" and what in _OF_SCHEDULES:
-        text = f"{who} {_OF_SCHEDULES[what]} (token {token})"
+        text = f"{who} {_OF_SCHEDULES[what]} (token {token})" + (f": {why}" if why else "")
     elif kind in ("queue", None) and what in _OF_QUEUES:  # the queue may no longer exist
         text = f"{who or 'the queue'} {what} {why}"
     elif what == BULK_DELETION:  # for a deletion, `waited_ms` holds the number of entries

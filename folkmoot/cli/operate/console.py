@@ -53,8 +53,8 @@ def console(options: Options, port: int) -> int:
     can be deleted. Topics, groups, registries and lists are read-only. Values over 2 KiB have no
     preview, and those over 64 KiB can be deleted but not edited.
 
-    The editor uses the resource's recorded codec, and asks you to choose one if unlabelled values
-    are ambiguous. With the bytes codec or a custom one, a string stands for its UTF-8 bytes.
+    The editor uses the resource's recorded codec, and asks you to choose one if there is none.
+    With the bytes codec or a custom one, a string stands for its UTF-8 bytes.
     """
     from folkmoot.cli.common import running
     from folkmoot.client.url import shared_path

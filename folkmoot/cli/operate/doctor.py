@@ -66,13 +66,15 @@ def doctor(options: Options, /, **given: Any) -> int:
     and reports a process that has been silent for its session timeout while it holds something
     that others wait for, such as a lock, a leadership or a job.
 
+    A remedy for a resource is a command that names this cluster, and can be pasted into a shell.
+
     With --json, each finding has about, state, topic, text and advice.
     """
     from folkmoot.cli.operate.doctor_checkup import CLUSTER
 
     checkup, _ = _check_up(options, given)
     checkup.findings[CLUSTER] += checkup.named_findings
-    rows = checkup.rows
+    rows = checkup.rows(checkup.program)
     if options.json:
         options.out.show(rows)
     else:
@@ -105,7 +107,7 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
         here |= {"settings": settings_of(server), "files": _files(Path(server.data_dir or ""))}
     bundle = {
         "made_at": made_at,
-        "findings": checkup.rows,
+        "findings": checkup.rows(),
         "here": here,
         "cluster": checkup.view and checkup.view.as_data(),
         "members": list(checkup.reports.values()),
@@ -130,8 +132,7 @@ def _check_up(
 ) -> tuple[Checkup, NodeConfig | None]:
     from folkmoot.cli.common.machines import load_machines
     from folkmoot.cli.operate.doctor_checkup import HERE, Checkup
-    from folkmoot.server.reports.diagnosis import Finding
-    from folkmoot.server.reports.problems import State
+    from folkmoot.server.reports.problems import Finding, State
 
     checkup, server = Checkup(hides_names=hides_names), None
     # A client certificate in the environment belongs to the operator. Use it for requests to the

@@ -32,8 +32,8 @@ from folkmoot.runtime.system import clocks, disk, ownership, processes, volumes
 from folkmoot.runtime.system.descriptors import raise_limit, room_for_links
 from folkmoot.server.node import check_plain_text
 from folkmoot.server.reports import diagnosis
-from folkmoot.server.reports.diagnosis import Finding, judged
-from folkmoot.server.reports.problems import State
+from folkmoot.server.reports.diagnosis import judged
+from folkmoot.server.reports.problems import Finding, State
 from folkmoot.server.self_report import host_facts, settings_of
 from folkmoot.server.storage.backups import rescue_folder
 from folkmoot.server.storage.backups.live_copy import current_manifest

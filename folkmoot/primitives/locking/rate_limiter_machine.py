@@ -26,7 +26,8 @@ ceiling (`_shared_rates.py`). Before, such waiters got reservations at once.
                folkmoot_enqueue(request, count, most_ms) -> [the result of enqueue, *status]
                folkmoot_refund(count, receipt)
                inherited: folkmoot_configure (`base/settings_machine.py`)
-    queries    describe(), folkmoot_describe(limit), and the inherited folkmoot_get_settings()
+    queries    describe(), folkmoot_describe(limit), folkmoot_usage(now_ms, listed),
+               and the inherited folkmoot_get_settings()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
                absent [request]     the waiter was dropped because its session seems dead
 
@@ -41,13 +42,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from types import SimpleNamespace
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 import attrs
 
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExceeded
 from folkmoot.core.state.contract import signature
-from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
+from folkmoot.core.state.contract.signature import Between, Index, Milliseconds, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
 from folkmoot.primitives.base.settings_machine import Changes
 from folkmoot.primitives.locking._meters import (
@@ -303,6 +305,34 @@ class RateLimiterMachine(PermitLedger):
             view._ceiling = attrs.evolve(self._ceiling)
             view._ceiling.fit(moment_of(context), [self._ceiling, view._present])
         return view.describe(context)
+
+    @query
+    def folkmoot_usage(self, context: QueryContext, now_ms: Index, listed: Index) -> dict[str, Any]:
+        """Return the limit that was used last, its use, and the first `listed` waiters.
+
+        `now_ms` is the caller's estimate of the log time, which stands still in an idle cluster.
+        `next_ms` is the wait for one permit, and `reset_ms` the wait for all of them.
+        """
+        offset_ms = moment_of(context).unix - context.time
+        now: Any = SimpleNamespace(time=max(context.time, now_ms), unix_offset=offset_ms)
+        if self._quota:
+            window = self._meters.get(self._quota)
+            used = window.used(moment_of(now)) if window else 0
+            reset_ms = window.remaining_ms(moment_of(now)) if window and used else 0
+            next_ms = reset_ms if used >= self._rate else 0
+        else:
+            burst, available, reset_ms = self._status(now, ())
+            used, next_ms = burst - available, self._wait_behind_queue(now, 1)
+        queues = filter(None, self._queues) if listed else ()
+        sessions = [one[0] for queue in queues for one in queue.snapshot()[0][:listed]]
+        return {
+            "limit": self.folkmoot_config(),
+            "used": used,
+            "next_ms": next_ms,
+            "reset_ms": reset_ms,
+            "waiting": sum(map(len, self._queues)),
+            "waiters": [(one, context.client_name(one)) for one in sessions[:listed]],
+        }
 
     def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:
         """Return the whole rate. A quota's window is always its caller's."""

@@ -221,6 +221,7 @@ class ScheduleMachine(HeldMachine):
         claim = self._held(context, token)
         context.accept()
         self._end_run(context, token, error or "failed")
+        context.note("failed", claim.session, token, why=error)
         self._end(context, claim)
 
     def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:

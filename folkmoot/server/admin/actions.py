@@ -14,8 +14,17 @@ from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unav
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.server.admin.page_data import Parameters
 from folkmoot.server.admin.questions import Conversation
+from folkmoot.server.reports.silent_holders import describe_holder, remedy_for_holder
 
 TRANSFER_TIMEOUT_S = 3.0
+RELEASE_TIMEOUT_S = 2.0
+"""How long the process of an ended session has to release its grants before it is reported."""
+DELAY_MARGIN_MS = 5000
+"""The least remainder of a lock delay that the console ends. The command must be applied before the
+delay is over, or it would evict the next holder.
+"""
+_POLL_S = 0.05
+_ENDED = "it has already ended: nothing was changed"
 _JOB_OUTCOMES = {
     "fail": "has failed this attempt",
     "requeue": "is back in the queue",
@@ -27,6 +36,21 @@ async def break_lock(connection: Conversation, given: Parameters) -> str:
     """Break a lock, if it is still held under the given token."""
     await _do(connection, given.number("id"), "break_lock", given.number("token"))
     return "The lock was taken from its holder."
+
+
+async def end_delay(connection: Conversation, given: Parameters) -> str:
+    """End a lock's delay, if it is still the one that lasts until the given log time."""
+    lock, until = given.number("id"), None
+    with suppress(ResourceDeleted):
+        state = await connection.read(lock, "describe", consistency="linearizable")
+        until = state.get("delayed_until") if isinstance(state, dict) else None
+    if until != given.number("until"):
+        raise ConditionFailed(_ENDED)
+    if until - connection.server.replica.local.estimated_log_time() < DELAY_MARGIN_MS:
+        raise ConditionFailed("the delay ends by itself in a few seconds: nothing was changed")
+    if token := await connection.command(lock, "break_lock"):
+        return f"The delay had just ended, so the lock was taken from its holder (token {token})."
+    return "The lock delay was ended."
 
 
 async def evict(connection: Conversation, given: Parameters) -> str:
@@ -56,9 +80,18 @@ async def revoke_job(connection: Conversation, given: Parameters) -> str:
 
 
 async def end_session(connection: Conversation, given: Parameters) -> str:
-    """End a session."""
-    await _do(connection, DIRECTORY, "end_session", given.number("id"))
-    return "The session has ended. Its locks are released when its timeout expires."
+    """End a session. Raises ConditionFailed if its process then keeps what others wait for."""
+    session = given.number("id")
+    await _do(connection, DIRECTORY, "end_session", session)
+    ended = connection.server.replica.multiplexer.sessions.find_holder(session)
+    if ended is not None and not ended.outlasts_silence:
+        return "The session has ended. Its locks are released when its timeout expires."
+    deadline = anyio.current_time() + RELEASE_TIMEOUT_S
+    while holder := await connection.ask("process_holder", session):
+        if holder["is_silent"] or anyio.current_time() >= deadline:
+            raise ConditionFailed(f"{describe_holder(holder)}: {remedy_for_holder(holder)}")
+        await anyio.sleep(_POLL_S)
+    return "The session has ended, and holds no locks."
 
 
 async def revoke_lease(connection: Conversation, given: Parameters) -> str:
@@ -75,7 +108,7 @@ async def transfer_leader(connection: Conversation, given: Parameters) -> str:
     await connection.ask("request_transfer", wanted)
     with anyio.move_on_after(TRANSFER_TIMEOUT_S):
         while connection.server.replica.raft.leader != wanted:  # noqa: ASYNC110 - there is no event
-            await anyio.sleep(0.05)
+            await anyio.sleep(_POLL_S)
         return f"Member {wanted} leads."
     raise Unavailable(
         f"member {wanted} does not lead yet: it may be behind, or leadership has just been moved. "
@@ -83,7 +116,16 @@ async def transfer_leader(connection: Conversation, given: Parameters) -> str:
     )
 
 
-ACTIONS = break_lock, evict, elect, revoke_job, end_session, revoke_lease, transfer_leader
+ACTIONS = (
+    break_lock,
+    end_delay,
+    evict,
+    elect,
+    revoke_job,
+    end_session,
+    revoke_lease,
+    transfer_leader,
+)
 """The console's actions. Each is served at /do/NAME, where NAME is the function's name."""
 
 
@@ -91,4 +133,4 @@ async def _do(connection: Conversation, resource: int, command: str, *arguments:
     with suppress(NotHeld, ResourceDeleted):
         if await connection.command(resource, command, *arguments):
             return
-    raise ConditionFailed("it has already ended: nothing was changed")
+    raise ConditionFailed(_ENDED)

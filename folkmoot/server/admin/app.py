@@ -11,8 +11,10 @@ from collections.abc import Awaitable, Callable
 from functools import cache, partial
 from http import HTTPStatus
 from importlib.resources import files
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
+from folkmoot.client.url import SCHEME, SECURE_SCHEME
+from folkmoot.core.diagnostics.printable import shell_word
 from folkmoot.core.errors import (
     CommandError,
     FolkmootError,
@@ -28,6 +30,7 @@ from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import STALL_S
 from folkmoot.server.admin import metrics
 from folkmoot.server.admin.actions import ACTIONS
+from folkmoot.server.admin.findings import JobSurvey, as_row
 from folkmoot.server.admin.http import (
     CERTIFICATE_ENDS_AT,
     FOREIGN_HOST,
@@ -143,6 +146,7 @@ class AdminApp:
         self._node = node
         self._requests = 0
         self._members = Members()
+        self._jobs = JobSurvey()
         self._paths: dict[str, Handler] = {
             "/": self._index,
             "/health/live": self._live,
@@ -214,11 +218,19 @@ class AdminApp:
         return Response(json.dumps(found), content_type="application/json")
 
     async def _cluster(self, connection: Conversation, given: Parameters) -> object:
-        return await self._members.look(connection) | {
+        found = await self._members.look(connection)
+        return found | {
+            "findings": [as_row(one) for one in await self._jobs.look(connection)],
+            "program": f"folkmoot --url {shell_word(self._url(found['members']), 'URL')}",
             "no_actions": self._why_no_actions,
             "you": connection.identity,
             "may_operate": connection.may("admin"),
         }
+
+    def _url(self, members: list[dict[str, Any]]) -> str:
+        """Return the URL with which a command reaches this cluster."""
+        scheme = SECURE_SCHEME if self._node.transport.identity else SCHEME
+        return scheme + ",".join(one["client_address"] for one in members)
 
     async def _act(self, work: Work, scope: Message) -> Response:
         _check_same_origin(scope)

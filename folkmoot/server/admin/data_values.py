@@ -9,17 +9,15 @@ from __future__ import annotations
 import base64
 import json
 from contextlib import suppress
-from itertools import accumulate
 
 import attrs
-from anyio import to_thread
 
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.maps.counter_map_machine import INT_MAX
 from folkmoot.primitives.values import json_form
 from folkmoot.primitives.values.encoding import DecodeError
 from folkmoot.primitives.values.stored_values import AmbiguousCodec, StoredCodec, choose_codec
-from folkmoot.server.admin.data_sources import PAGE_ROWS, Source
+from folkmoot.server.admin.data_sources import Source
 from folkmoot.server.admin.page_data import Parameters
 
 PREVIEW_BYTES_MAX = 2 << 10
@@ -29,7 +27,7 @@ EDIT_BYTES_MAX = 64 << 10
 
 @attrs.frozen
 class Encoding:
-    """A resource's codec, or the reason why it is unknown."""
+    """A resource's codec, or None with a warning if it is unknown."""
 
     codec: StoredCodec | None
     label: str
@@ -73,15 +71,15 @@ class Encoding:
         return json_form.stored_from_form(form, self.codec.name)
 
     def _text(self, data: bytes, indent: int | None = None) -> tuple[str, str]:
-        """Return the JSON text, and a warning if the bytes could not be decoded."""
+        """Return the JSON text, or the bytes if there is no codec, and any warning."""
+        if self.codec is None:
+            return repr(data), ""
         if self.name == "bytes":
             with suppress(UnicodeDecodeError):
                 return _dumps(data.decode()), ""
-        if self.codec:
-            with suppress(DecodeError, RecursionError):
-                return _dumps(json_form.to_form(self.codec.decode(data)), indent), ""
-        warning = f"not valid {self.name}" if self.codec else "not decoded"
-        return _dumps({json_form.RAW: base64.b64encode(data).decode()}), warning
+        with suppress(DecodeError, RecursionError):
+            return _dumps(json_form.to_form(self.codec.decode(data)), indent), ""
+        return _dumps({json_form.RAW: base64.b64encode(data).decode()}), f"not valid {self.name}"
 
 
 def _dumps(form: object, indent: int | None = None) -> str:
@@ -94,12 +92,11 @@ def _dumps(form: object, indent: int | None = None) -> str:
     return text.encode(errors="backslashreplace").decode()  # escapes lone surrogates
 
 
-async def encoding_of(source: Source, given: Parameters) -> Encoding:
+def encoding_of(source: Source, given: Parameters) -> Encoding:
     """Return the codec with which to show and edit a resource's values.
 
     A type with a fixed codec always uses that one. Otherwise the caller's choice comes first, then
-    the recorded codec, and then detection from stored values. If detection fails, the result has a
-    warning and no codec.
+    the recorded codec. Stored values cannot identify a codec: b"A" is also 65 in msgpack.
     """
     where, option = f"{source.type} {source.name!r}", "the Codec menu"
     explicit = given.text("codec") if source.kind.has_codec else ""
@@ -107,18 +104,8 @@ async def encoding_of(source: Source, given: Parameters) -> Encoding:
     if explicit or recorded:
         codec = choose_codec(where, recorded, explicit=explicit, option=option)
         return Encoding(codec, explicit or f"{recorded} (recorded)")
-    # Sample the unfiltered first entries, so that the detected codec does not depend on a search.
-    stored = sorted((one.data for one in (await source.read("", "", PAGE_ROWS)).entries), key=len)
-    samples = stored[: sum(total <= EDIT_BYTES_MAX for total in accumulate(map(len, stored)))]
-    if stored and not samples:
-        return Encoding(None, "Codec", f"{where} has no recorded codec: choose one with {option}")
-    try:
-        codec = await to_thread.run_sync(
-            lambda: choose_codec(where, None, samples=samples, option=option)
-        )
-    except AmbiguousCodec as error:
-        return Encoding(None, "Codec", str(error))
-    return Encoding(codec, f"{codec.name} ({'detected' if samples else 'default'})")
+    warning = f"{where} has no recorded codec: choose the one that its application uses in {option}"
+    return Encoding(None, "No codec recorded", warning)
 
 
 def parse_integer(text: str) -> int:

@@ -17,7 +17,7 @@ async def entries(connection: Conversation, given: Parameters) -> object:
     source = await find_source(connection, given.text("name"))
     if source is None:
         return None
-    page, encoding = await source.page(given), await encoding_of(source, given)
+    page, encoding = await source.page(given), encoding_of(source, given)
     rows = []
     for one in page.entries:
         rows.append({"key": one.key, **one.details, **encoding.preview(one.data)})
@@ -71,7 +71,7 @@ async def entry(connection: Conversation, given: Parameters) -> object:
     source = await find_source(connection, given.text("name"), "linearizable")
     if source is None or (found := await source.entry(given)) is None:
         return None
-    encoding = await encoding_of(source, given)
+    encoding = encoding_of(source, given)
     return {"id": source.id, **found.details, **await to_thread.run_sync(encoding.full, found.data)}
 
 

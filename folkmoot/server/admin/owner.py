@@ -6,6 +6,7 @@ anyway, so browsing and actions are always enabled.
 
 from __future__ import annotations
 
+import os
 import socket
 from typing import Any
 
@@ -40,5 +41,8 @@ class _OwnerApp(AdminApp):
     async def _cluster(self, connection: Conversation, given: Parameters) -> object:
         found: Any = await super()._cluster(connection, given)
         if self._node.config.is_embedded:  # a background server's address is only a placeholder
-            found["members"][0]["client_address"] = f"shared://{self._node.config.data_dir}"
+            found["members"][0]["client_address"] = self._url(found["members"])
         return found
+
+    def _url(self, members: list[dict[str, Any]]) -> str:
+        return f"shared://{os.path.abspath(self._node.config.data_dir or '')}"

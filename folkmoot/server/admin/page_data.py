@@ -39,8 +39,10 @@ from folkmoot.core.state.resources.directory import LIST_MAX
 from folkmoot.core.state.resources.queue_census import COUNTS
 from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.primitives.messaging.queue_reports import status_of
+from folkmoot.server.admin.findings import add_findings, as_row
 from folkmoot.server.admin.questions import Conversation
 from folkmoot.server.joining import ask_server
+from folkmoot.server.reports.diagnosis import of_replay
 from folkmoot.server.reports.holders import KINDS, lock_of
 from folkmoot.server.reports.limits import limits_of
 from folkmoot.server.reports.members import MemberView, merge
@@ -102,6 +104,8 @@ _VIEWER_FIELDS = ("storage", *UNNAMED)
 """Status fields that depend on the viewer's permissions (see `AccessControl.censored`), so their
 cached values must not be shown to another viewer.
 """
+_OWN_FIELDS = "sessions", "leases", "resources", "broken", "broken_resources", "backlogs"
+"""Status fields about the replicated state that the other members withhold from this server."""
 
 
 class Members:
@@ -113,7 +117,7 @@ class Members:
         self._histories: dict[int, list[list[float]]] = {}
         self._asking = anyio.Lock()
 
-    async def look(self, connection: Conversation) -> dict[str, object]:
+    async def look(self, connection: Conversation) -> dict[str, Any]:
         """Return the cluster overview: members, problems, limits and recent write rates."""
         # Query this server first, so that an unauthorized viewer causes no work on the others.
         own = await connection.ask("history")
@@ -122,8 +126,8 @@ class Members:
                 # Refresh all statuses together, or members with older ones would seem to lag.
                 self._answers = {**await _ask_others(connection.server, own), "": own}
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
-        # These counts depend on the viewer's permissions, so they replace the cached ones.
-        seen = {key: own[key] for key in ("sessions", "leases", "resources", "broken")}
+        # These fields depend on the viewer's permissions, so they replace the cached ones.
+        seen = {key: own[key] for key in _OWN_FIELDS}
         if not own["limits"]:  # only administrators may see what the other members have reported
             seen["limits"] = []
         # This server's cached status was filtered for an earlier viewer's permissions.
@@ -134,11 +138,13 @@ class Members:
             for address, one in self._answers.items()
         ]
         view = merge(own["members"], answers)
+        problems = problems_of(view, MEASURES)
+        problems += [finding for member in view.members for finding in of_replay(member)]
         return view.as_data() | {
             "here": own["node_id"],
             "is_stale": own["leader"] is None,
             "members": [_member(one) for one in view.members],
-            "problems": [[state.name, *texts] for state, *texts in problems_of(view, MEASURES)],
+            "problems": [as_row(one) for one in problems],
             "limits": [one.row() for one in limits_of(view)],
             "history": _history(list(self._histories.values())),
             "slot_s": SLOT_S,
@@ -232,6 +238,7 @@ async def resources(connection: Conversation, given: Parameters) -> dict[str, ob
             DIRECTORY, "list", given.text("search"), after, RESOURCES_MAX + 1
         )
     found = [await _described(connection, row, PARTIES_IN_LISTING) for row in rows[:RESOURCES_MAX]]
+    await add_findings(connection, found)
     last = found[-1]["name"] if len(rows) > RESOURCES_MAX else None
     return {"rows": found, "next": last, "is_cut": is_cut}
 
@@ -258,6 +265,7 @@ async def resource(connection: Conversation, given: Parameters) -> object:
     report = explanation(name, await connection.ask("explain", name))
     row = await connection.read(DIRECTORY, "find", name)
     found = row and await _described(connection, row, PARTIES_MAX)
+    await add_findings(connection, [found] if found else [])
     if found and found["type"] == "queue" and not found["trouble"]:
         with suppress(ResourceDeleted):
             found |= await _jobs(connection, found["id"])
@@ -275,6 +283,7 @@ async def sessions(connection: Conversation, given: Parameters) -> object:
     rows = await connection.ask(
         "owners", given.number("after", "0"), given.text("search"), OWNERS_MAX
     )
+    await add_findings(connection, [one for row in rows for one in row["owns"]])
     rates = await _request_rates(connection)
     ids = rates.busiest(BUSIEST_MAX)
     busiest = await connection.ask("sessions", BUSIEST_MAX, ids)
@@ -291,6 +300,7 @@ async def session(connection: Conversation, given: Parameters) -> object:
     rows = await connection.ask("owners", wanted - 1, "", 1)
     if not rows or rows[0]["session_id"] != wanted:
         return None
+    await add_findings(connection, rows[0]["owns"])
     return (await _request_rates(connection)).added_to(rows[0])
 
 
@@ -322,7 +332,9 @@ async def leases(connection: Conversation, given: Parameters) -> object:
 
 async def lease(connection: Conversation, given: Parameters) -> object:
     """Describe one lease and what it owns; None if it has ended."""
-    return await connection.ask("lease", given.number("id"))
+    if found := await connection.ask("lease", given.number("id")):
+        await add_findings(connection, found["owns"])
+    return found
 
 
 VIEWS = overview, resources, resource, sessions, session, leases, lease
@@ -343,11 +355,14 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
         "trouble": "".join(broken),
     }
     found |= {"holders": [], "holding": 0, "waiters": [], "waiting": 0, "facts": {}}
-    answer = None
+    answer, now_ms = None, connection.server.replica.local.estimated_log_time()
+    query: list[Any] = ["describe"]
+    if kind == "rate_limiter":  # listing its waiters reads them all, so only its own page does
+        query = ["folkmoot_usage", now_ms, most if most == PARTIES_MAX else 0]
     try:
         # A state machine need not have a `describe` query, and the resource may be gone by now.
         with suppress(BadCommand, ResourceDeleted):
-            answer = await connection.read(number, "describe")
+            answer = await connection.read(number, *query)
     except LimitExceeded:
         found["trouble"] = "not asked: your quota of operations is used up"
     except CommandError:  # hide the error's text, which may contain a stored value
@@ -357,12 +372,15 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
     numbers = ((str(key)[:40], value) for key, value in answer.items() if type(value) is int)
     facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _HIDDEN_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
-    found |= {"facts": facts} | _parties(
-        kind, answer, connection.server.replica.local.estimated_log_time(), most
-    )
+    found |= {"facts": facts} | _parties(kind, answer, now_ms, most)
     if kind == "schedule":
         found["last_due"] = answer["fired_ms"] / 1000
-        found |= {key: answer[key] for key in ("paused", "requested", "last_run")}
+        found |= {key: answer[key] for key in ("requested", "last_run")}
+    elif kind == "lock" and (until := answer["delayed_until"]) is not None:
+        found["delay"] = {"until": until, "seconds": max(0, until - now_ms) / 1000}
+    elif kind == "rate_limiter":
+        waiters = [{"session": one, "client": client} for one, client in answer.pop("waiters")]
+        found |= {"facts": {}, "usage": answer, "waiters": waiters}
     elif kind == "topic" and "retention" in answer:
         found |= _topic(answer, most)
     _note_owners(connection, [*found["holders"], *found["waiters"]])
@@ -418,7 +436,6 @@ async def _jobs(connection: Conversation, queue: int) -> dict[str, object]:
         "holders": jobs,
         "holding": status.running,
         "reasons": status.reasons,
-        "paused": status.paused,
         "oldest_ready_s": None if ready_s is None else ready_s + idle_s,
     }
 

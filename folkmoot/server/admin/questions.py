@@ -27,7 +27,7 @@ from folkmoot.core.protocol.client_frames import (
 from folkmoot.core.protocol.frame import FrameReader, encode_frame
 from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.core.state.access.policy import EVERYTHING
+from folkmoot.core.state.access.policy import EVERYTHING, NODE
 from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.server import conversation
 from folkmoot.server.server import Server
@@ -84,10 +84,11 @@ class Conversation(conversation.Conversation):
         return self._connection.identity
 
     def may(self, action: str, name: str = EVERYTHING) -> bool:
-        """Return whether the rules allow an action. This is a hint: the server checks each
-        request.
-        """
-        return self.server.replica.access_control.policy.allows(self.identity, action, name)
+        """Return whether the rules allow an action. While they may be outdated, they allow none."""
+        access = self.server.replica.access_control
+        if access.must_catch_up(self._connection) or self.identity.startswith(NODE):
+            return False
+        return access.policy.allows(self.identity, action, name)
 
     async def read(
         self, resource: int, name: str, *arguments: object, consistency: str = "sequential"

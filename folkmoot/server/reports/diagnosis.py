@@ -6,18 +6,19 @@ The same rules apply to the local host and to the reports of running servers.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.core.config import ClientConfig, RaftConfig
 from folkmoot.core.diagnostics.limits import remedy_for
 from folkmoot.runtime.system.volumes import is_doubtful
 from folkmoot.server.reports.limits import advance_warnings
-from folkmoot.server.reports.members import ClusterView
+from folkmoot.server.reports.members import ClusterView, MemberView
 from folkmoot.server.reports.problems import (
     MEASURES,
     SYNC_ADVICE,
     SYNC_MAX_MS,
+    Finding,
     State,
     problems_of,
     readings_of,
@@ -32,15 +33,6 @@ _REPLAY_ADVICE = (
     "Otherwise go back to the previous code now."
 )
 _EPHEMERAL = frozenset({"tmpfs", "ramfs", "overlay"})
-
-
-class Finding(NamedTuple):
-    """The result of one check: its severity, topic, description and advice."""
-
-    state: State
-    topic: str
-    text: str
-    advice: str = ""
 
 
 SIZES_ADVISED = {
@@ -77,8 +69,8 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
     Each finding comes with the member that it is about, or with 0 for the cluster.
     """
     others = {name: one for name, one in MEASURES.items() if not one.topic}
-    for state, text, advice in problems_of(view, others):
-        yield 0, Finding(state, "health", text, advice)
+    for problem in problems_of(view, others):
+        yield 0, problem
     warnings = advance_warnings(view)
     for one in warnings:
         yield 0, Finding(State.WARNING, "limits", one.text, remedy_for(one.reading))
@@ -91,9 +83,8 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
             text = "it does not encrypt its data, but other members do"
             advice = "Copy their keyring to it, set storage.keyring, and restart it."
             yield member.node_id, Finding(State.WARNING, "encryption", text, advice)
-        for changed in member.reported["replay_differences"]:
-            text = f"replaying the log changed {changed['name']!r} (by entry {changed['index']})"
-            yield member.node_id, Finding(State.WARNING, "replay", text, _REPLAY_ADVICE)
+        for finding in of_replay(member):
+            yield member.node_id, finding
     if view.data_in_words:
         yield 0, Finding(State.OK, "data", view.data_in_words)
     if view.upgrade_in_words:
@@ -104,6 +95,13 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
             state, text = reading.state(measure), measure.words.format(reading.value)
             advice = (reading.advice or measure.advice) if state else ""
             yield reading.member, Finding(state, measure.topic, text, advice)
+
+
+def of_replay(member: MemberView) -> Iterator[Finding]:
+    """Yield a finding for each resource that changed when a member replayed its log."""
+    for changed in member.reported["replay_differences"]:
+        text = f"replaying the log changed {changed['name']!r} (by entry {changed['index']})"
+        yield Finding(State.WARNING, "replay", text, _REPLAY_ADVICE, (changed["name"],))
 
 
 def of_quorum(view: ClusterView) -> Finding:

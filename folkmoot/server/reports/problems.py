@@ -20,7 +20,7 @@ from folkmoot.core.diagnostics.limits import (
     WARNING_PERCENT,
     largest_user_of,
 )
-from folkmoot.core.diagnostics.printable import shell_word
+from folkmoot.core.diagnostics.printable import command_for
 from folkmoot.core.diagnostics.rescue_advice import rescue_command
 from folkmoot.core.diagnostics.server_texts import index_in
 from folkmoot.core.types import STALL_S
@@ -36,6 +36,23 @@ class State(enum.IntEnum):
     WARNING = 1
     CRITICAL = 2
     UNKNOWN = 3
+
+
+class Finding(NamedTuple):
+    """The result of one check: its severity, topic, description and advice."""
+
+    state: State
+    topic: str
+    text: str
+    advice: str = ""
+    resources: tuple[str, ...] = ()
+    """The names of the resources that the finding is about."""
+
+    def addressed(self, program: str) -> Finding:
+        """Begin the commands for its resources with `program`, such as "folkmoot --url URL"."""
+        if not self.resources:
+            return self
+        return self._replace(advice=self.advice.replace("`folkmoot ", f"`{program} "))
 
 
 class Measure(NamedTuple):
@@ -117,8 +134,8 @@ MEASURES = {
         "a client's token or certificate lasts {:,} more days", "Run `folkmoot doctor`.", {}, -1
     ),
 }
-Problem = tuple[State, str, str]
-"""A problem's severity, description and remedy."""
+_Fault = tuple[State, str, str]
+"""The severity, description and remedy of a problem of the members."""
 
 
 class Reading(NamedTuple):
@@ -139,9 +156,11 @@ class Reading(NamedTuple):
         return max(reached, default=State.OK)
 
 
-def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Problem]:
+def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Finding]:
     """Return what is wrong, the worst first. Only the given measures are judged."""
-    found = list(_faults(view))
+    found = [_problem(*one) for one in _faults(view)]
+    found += _of_resources(view)
+    found += [_problem(State.CRITICAL, *one) for one in refusals(view)]
     down = ", ".join(one.client_address for one in view.members if one.status is None)
     largest_users = {
         (LIMITS[one.reading["limit"]].measure, one.node_id): largest_user_of(one.reading)
@@ -154,11 +173,15 @@ def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Prob
             text = f"member {reading.member} {text}" if reading.member else text
             text = f"{text} ({down})" if reading.name == "down" else text
             text += largest_users.get((reading.name, reading.member), "")
-            found.append((state, text, reading.advice or measure.advice))
-    return sorted(found, key=lambda problem: -problem[0])
+            found.append(_problem(state, text, reading.advice or measure.advice))
+    return sorted(found, key=lambda problem: -problem.state)
 
 
-def _faults(view: ClusterView) -> Iterator[Problem]:
+def _problem(state: State, text: str, advice: str, *resources: str) -> Finding:
+    return Finding(state, "health", text, advice, resources)
+
+
+def _faults(view: ClusterView) -> Iterator[_Fault]:
     """Yield the problems that have no threshold in `MEASURES`, such as a missing leader."""
     up = [one for one in view.members if one.status]
     if view.joining:
@@ -198,31 +221,37 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             text = f"member {one.node_id} cannot load its new certificate files"
             advice = "Its log has the reason. Copy all three files again before it restarts."
             yield State.WARNING, text, advice
+
+
+def _of_resources(view: ClusterView) -> Iterator[Finding]:
+    """Yield the problems of resources that the members' status reports."""
     if broken := view.best["broken"]:
-        yield State.WARNING, f"broken resources: {broken}", _advice_for_broken(view)
+        names = [one["name"] for one in view.best["broken_resources"]]
+        text = f"broken resources: {broken}"
+        yield _problem(State.WARNING, text, _advice_for_broken(view), *names)
     for holder in view.best["silent_holders"]:
-        yield State.WARNING, describe_holder(holder), advice_for_holder(holder)
-    yield from _differences(up)
+        names = [name for _, _, name in holder["items"]]
+        yield _problem(State.WARNING, describe_holder(holder), advice_for_holder(holder), *names)
+    yield from _differences([one for one in view.members if one.status])
     yield from _backlogs(view)
-    for text, advice in refusals(view):
-        yield State.CRITICAL, text, advice
 
 
-def _backlogs(view: ClusterView) -> Iterator[Problem]:
+def _backlogs(view: ClusterView) -> Iterator[Finding]:
     """Yield a problem for each listed backlog, and one with the count of the other full ones."""
     listed = view.best["backlogs"]
     for one in listed:
         advice = (
             "Run the cursor's consumer, or remove an abandoned cursor with "
             "`Topic.delete_cursor()`. To drop the oldest unread messages instead, run "
-            f"`folkmoot configure {shell_word(one['topic'])} bytes=SIZE`."
+            f"{command_for('configure', one['topic'], 'bytes=SIZE')}."
         )
         state = State.CRITICAL if one["is_full"] else State.WARNING
-        yield state, f"topic {one['topic']!r}: {one['text']}", advice
+        yield _problem(state, f"topic {one['topic']!r}: {one['text']}", advice, one["topic"])
     if count := view.best["backlogs_full"] - sum(one["is_full"] for one in listed):
         topics = "more topic(s)" if listed else "topic(s)"
         text = f"{count:,} {topics} refuse publish() because a cursor's backlog is full"
-        yield State.CRITICAL, text, "`folkmoot doctor` names some of them to an administrator."
+        advice = "`folkmoot doctor` names some of them to an administrator."
+        yield _problem(State.CRITICAL, text, advice)
 
 
 def _advice_for_broken(view: ClusterView) -> str:
@@ -239,7 +268,7 @@ def _advice_for_broken(view: ClusterView) -> str:
     return advice
 
 
-def _file_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
+def _file_faults(view: ClusterView, member: MemberView) -> Iterator[_Fault]:
     """Yield the problem of a running member whose data files are damaged, removed or replaced."""
     advice = damage_remedy(is_alone=len(view.members) == 1)
     if loss := member.storage["log_lost"]:
@@ -256,7 +285,7 @@ def _file_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
         yield State.CRITICAL, text, advice
 
 
-def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
+def _network_faults(view: ClusterView, member: MemberView) -> Iterator[_Fault]:
     """Yield the problems of a running member's contact with the others."""
     advice = f"Check its log and the network route to {member.peer_address}."
     if view.leader is not None and _is_cut_off(member):
@@ -268,7 +297,7 @@ def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
         yield State.WARNING, text, "Check the firewalls and proxies between their peer addresses."
 
 
-def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
+def _differences(up: Sequence[MemberView]) -> Iterator[Finding]:
     """Yield a problem for each diverged resource, naming the member that most others differ
     from. A caller who may not see the names gets one problem with their count.
     """
@@ -282,13 +311,15 @@ def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
                 pairs.setdefault(member.node_id, set()).add(other)
     if not found and (count := max((one.reported["differing"] for one in up), default=0)):
         advice = "`folkmoot doctor` shows an administrator the resources and the members."
-        yield State.CRITICAL, f"resources whose state differs between members: {count}", advice
+        text = f"resources whose state differs between members: {count}"
+        yield _problem(State.CRITICAL, text, advice)
     for name, pairs in found.items():
         node_id = max(pairs, key=lambda one: len(pairs[one]))
         others = sorted(pairs[node_id])
         whom = f"member{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
         advice = "Make its state machine deterministic, and replace the member that diverged."
-        yield State.CRITICAL, f"{name!r} is not the same on member {node_id} as on {whom}", advice
+        text = f"{name!r} is not the same on member {node_id} as on {whom}"
+        yield _problem(State.CRITICAL, text, advice, name)
 
 
 def _is_cut_off(member: MemberView) -> bool:

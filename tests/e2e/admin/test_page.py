@@ -136,6 +136,8 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
 
     for line in "access on", "access allow guest x read", "set wages k v":
         scene.run(line)
+    for line in "queue put payroll 1", "queue pause payroll":
+        scene.run(line)
     scene.go()
     sign_in("a:wrong")
     expect(page.get_by_role("alert")).to_contain_text("its token is missing")
@@ -147,15 +149,27 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
     scene.click("Cluster")
     expect(page.get_by_role("banner")).to_contain_text("healthy")
     expect(page.get_by_role("row")).to_have_count(2)
+    check_findings_of_guest(scene)
     for place in "sessions", "resource?name=wages":
         scene.go(place)
         expect(page.get_by_role("alert")).to_contain_text("wages" if "=" in place else "'admin'")
     page.get_by_role("button", name="Sign out").click()
     sign_in(scene.run("token issue me"))
+    scene.go()
+    expect(scene.part("Needs attention")).to_contain_text("queue 'payroll' is paused")
     check_busiest_client(scene)
     scene.go("resource?name=x")
     scene.do(scene.part("Holders"), "Break lock", "was taken")
     assert holder.wait() == 79
+
+
+def check_findings_of_guest(scene: Scene) -> None:
+    """Both queues are paused, and the guest may read only one."""
+    for line in "access allow guest mail read", "queue put mail 1", "queue pause mail":
+        scene.run(line)
+    expect(scene.part("Needs attention")).to_contain_text("folkmoot --url folkmoots://127.0.0.1")
+    expect(scene.page.get_by_role("row", name="mail")).to_contain_text("is paused")
+    assert "payroll" not in scene.page.evaluate("JSON.stringify(cluster)")
 
 
 def check_busiest_client(scene: Scene) -> None:

@@ -42,11 +42,13 @@ async def test_a_queue_refuses_new_jobs_instead_of_deleting_dead_letters(cluster
     queue = cluster.queue("q", size=3)
     await bury(queue, 3)
     assert "refuses new jobs at" in caplog.text
-    assert await warnings(cluster) == ["queue 'q' has 3, and will refuse new jobs at 4"]
+    assert await warnings(cluster) == [
+        "queue 'q' has 3 dead letter(s), and will refuse new jobs at 4"
+    ]
     await bury(queue, 3)
     dead = await queue.dead()
     assert len(dead) == 6
-    assert await warnings(cluster) == ["queue 'q' has 6, and refuses new jobs"]
+    assert await warnings(cluster) == ["queue 'q' has 6 dead letter(s), and refuses new jobs"]
     with pytest.raises(folkmoot.LimitExceeded, match="6 dead letters: retry or discard") as refusal:
         await queue.put("new")
     assert "size" not in str(refusal.value)

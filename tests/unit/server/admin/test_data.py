@@ -152,7 +152,8 @@ async def test_saving_preserves_the_bytes_and_ttl(console, cluster, codec, value
     await cluster.map("x", codec=codec).set("k", value, ttl=500)
     raw = cluster.map("x", codec="bytes")
     before = await raw.entry("k")
-    await console.save(await console.open())
+    chosen = codec if codec == "bytes" else ""  # clients record every other codec
+    await console.save(await console.open(codec=chosen))
     after = await raw.entry("k")
     assert after.value == before.value
     assert after.version > before.version
@@ -223,6 +224,19 @@ async def test_an_ambiguous_codec_must_be_chosen(console, cluster):
     await console.save(await console.open(), 400, text="50")
     await console.save(await console.open(codec="json"), text="50")
     assert await flags.get("k") == 50
+    assert (await describe_stored(cluster.client, "x")).codec is None
+
+
+async def test_a_codec_is_never_guessed(console, cluster):
+    raw = cluster.map("x", codec="bytes")
+    await raw.set("k", b"A")
+    assert [one["preview"] for one in await console.rows()] == ["b'A'"]
+    assert "no recorded codec" in await console.save(await console.open(), 400, text="66")
+    await raw.delete("k")
+    new = {"id": (await console.post("/data/entries"))["id"], "key": "k", "version": 0}
+    assert "no recorded codec" in await console.save(new, 400, text='"hello"')
+    await console.save(new, text='"hello"', codec="bytes")
+    assert await raw.get("k") == b"hello"
     assert (await describe_stored(cluster.client, "x")).codec is None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import anyio
 import attrs
 import pytest
 
@@ -14,7 +15,7 @@ from folkmoot.core.replica.timings import SLOT_S
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.maps.map_machine import MapMachine
-from folkmoot.server.admin import page_data
+from folkmoot.server.admin import findings, page_data
 from folkmoot.server.admin.questions import Caller, Conversation
 from folkmoot.server.reports.members import merge as real_merge
 from tests.support.console import OWN, ask, client, node
@@ -114,6 +115,52 @@ async def test_an_ended_session_keeps_its_lock_for_its_timeout(
     (holder,) = (await ask(node, "GET /page/resource?name=x"))["resource"]["holders"]
     assert (holder["client"], holder["has_ended"]) == ("ann", True)
     assert not (await ask(node, "GET /page/sessions?search=page"))["rows"]
+
+
+async def test_ending_a_delay_spares_the_next_holder(node, client):
+    lock = client.resource("x", "lock", 1, {"lock_delay_ms": 60_000})
+    await lock.command("folkmoot_abandon", await lock.command("acquire", 1, None))
+    await lock.command("acquire", 2, None)
+    found = (await ask(node, "GET /page/resource?name=x"))["resource"]
+    line = f"POST /do/end_delay?id={found['id']}&until={found['delay']['until']}"
+    await anyio.sleep(57)
+    assert "ends by itself" in await ask(node, line, 409)
+    await anyio.sleep(5)
+    assert "already ended" in await ask(node, line, 409)
+    assert (await ask(node, "GET /page/resource?name=x"))["resource"]["holding"] == 1
+
+
+async def test_a_limiters_permits_return_while_the_cluster_is_idle(node, client):
+    limiter = client.resource("x", "rate_limiter", 1, {"rate": 10, "per_ms": 100_000})
+    await limiter.command("acquire", 10, 0)
+    await anyio.sleep(35)
+    usage = (await ask(node, "GET /page/resource?name=x"))["resource"]["usage"]
+    assert (usage["used"], usage["next_ms"], round(usage["reset_ms"] / 1000)) == (7, 0, 65)
+
+
+async def test_every_row_is_marked_although_the_overview_is_short(node, client, monkeypatch):
+    monkeypatch.setattr("folkmoot.server.reports.queues.LISTED_MAX", 1)
+    monkeypatch.setattr("folkmoot.server.reports.queues._EXAMINED_MAX", 2)
+    for name in "abc":
+        await client.resource(name, "schedule").command("folkmoot_pause", True, 0)
+    listed = [one["text"] for one in (await ask(node, "GET /page/cluster"))["findings"]]
+    assert listed == ["schedule 'a' is paused", "more resources are affected"]
+    rows = (await ask(node, "GET /page/resources"))["rows"]
+    assert [one["resources"] for row in rows for one in row["findings"]] == [["a"], ["b"], ["c"]]
+
+
+async def test_a_slow_survey_of_queues_is_reused(node, monkeypatch):
+    async def job_findings(*_):
+        surveys.append(await anyio.sleep(1))
+        return []
+
+    surveys, survey = [], findings.JobSurvey()
+    monkeypatch.setattr(findings, "job_findings", job_findings)
+    with Conversation(node.server, Caller(LOCAL), 30) as connection:
+        for pause_s, count in (0, 1), (findings.REST_FACTOR - 1, 1), (2, 2):
+            await anyio.sleep(pause_s)
+            await survey.look(connection)
+            assert len(surveys) == count
 
 
 async def test_actions_that_are_refused(node: folkmoot.Node, client: Client) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.server.reports import diagnosis
-from folkmoot.server.reports.diagnosis import Finding
+from folkmoot.server.reports.problems import Finding
 from folkmoot.server.self_report import host_facts, settings_of
 
 

@@ -105,7 +105,7 @@ def alarms(world: Members) -> dict[int, Any]:
 def blamed(world: Members, *answering: int) -> str:
     said: Any = [(f"c{i}:1", world[i].replica.report.status(world.now)) for i in answering]
     problems = problems_of(merge(said[0][1]["members"], said), MEASURES)
-    (text,) = (text for state, text, _ in problems if state is State.CRITICAL and "same" in text)
+    (text,) = (one.text for one in problems if one.state is State.CRITICAL and "same" in one.text)
     return text
 
 
@@ -131,7 +131,7 @@ def test_operators_are_told_the_resource_and_the_member() -> None:
     assert counted["differing"] == 1
     assert "'c0'" not in str(counted)
     unnamed = [(f"c{i}:1", world[i].replica.report.status(world.now) | UNNAMED) for i in (1, 2, 3)]
-    state, text, _ = problems_of(merge(counted["members"], unnamed), MEASURES)[0]
+    state, _, text, *_ = problems_of(merge(counted["members"], unnamed), MEASURES)[0]
     assert (state, text) == (State.CRITICAL, "resources whose state differs between members: 1")
 
 

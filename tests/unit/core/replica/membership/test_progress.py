@@ -31,7 +31,7 @@ faults = pytest.mark.parametrize("fault", [hang, fill])
 
 
 def problems(world):
-    return [(state, text) for state, text, _ in problems_of(view(world), MEASURES)]
+    return [(one.state, one.text) for one in problems_of(view(world), MEASURES)]
 
 
 @faults
