@@ -136,7 +136,7 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
 
     for line in "access on", "access allow guest x read", "set wages k v":
         scene.run(line)
-    for line in "queue put payroll 1", "queue pause payroll":
+    for line in "queue put payroll job", "queue pause payroll":
         scene.run(line)
     scene.go()
     sign_in("a:wrong")
@@ -165,7 +165,7 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
 
 def check_findings_of_guest(scene: Scene) -> None:
     """Both queues are paused, and the guest may read only one."""
-    for line in "access allow guest mail read", "queue put mail 1", "queue pause mail":
+    for line in "access allow guest mail read", "queue put mail job", "queue pause mail":
         scene.run(line)
     expect(scene.part("Needs attention")).to_contain_text("folkmoot --url folkmoots://127.0.0.1")
     expect(scene.page.get_by_role("row", name="mail")).to_contain_text("is paused")

@@ -113,15 +113,16 @@ def test_findings_show_everywhere_and_their_remedies_can_be_pasted(console, clus
         console.go(place)
         for row, text in findings.items():
             console.shows(console.row(row), text)
-    for place in "sessions", f"session?id={cluster.client.session_id}":
-        console.go(place)
-        console.shows(console.row("o'hara"), "is paused")
+    console.go("sessions")
+    console.shows(console.row("o'hara"), "is paused")
+    console.row("o'hara").get_by_role("link", name="billing").click()
+    console.shows(console.row("o'hara").locator("[data-label=What]"), "is paused")
 
     page.get_by_role("link", name="o'hara").click()
     paste(page.locator("#view code", has_text="resume").inner_text())
     assert not cluster.queue(name).status().paused
     assert page.locator("img").count() == 0
-    job.done()
+    job.fail()
 
     console.go("resource?name=report")
     console.shows(console.part("History").locator(".pill.bad"), "failed")
@@ -131,13 +132,14 @@ def test_findings_show_everywhere_and_their_remedies_can_be_pasted(console, clus
     assert cluster.schedule("report").describe().requested
 
 
+@pytest.mark.rotating
 def test_a_limiter_shows_its_limit_and_waiters(console, cluster, shared, tmp_path):
     # A window of decades cannot end during the test, as a day can.
     cluster.rate_limiter("quota/acme", rate=3, window=10**9).acquire(3)
     console.go("resources")
     console.shows(console.row("quota/acme"), "3 of 3 used in this window")
     console.go("resource?name=quota/acme")
-    console.shows(console.part("Limiter"), re.compile(r"Next permitIn [\d,]+ d"))
+    console.shows(console.part("Limiter"), re.compile(r"Next free permitIn [\d,]+ d"))
 
     cluster.rate_limiter("daily", rate=3, window="day").acquire(3)
     console.go("resource?name=daily")
@@ -152,6 +154,7 @@ def test_a_limiter_shows_its_limit_and_waiters(console, cluster, shared, tmp_pat
     console.page.screenshot(path=tmp_path / "limiter.png", full_page=True)
 
 
+@pytest.mark.rotating
 def test_a_lock_delay_is_shown_and_can_be_ended(console, shared, tmp_path):
     first = shared.start("-c", HOLDER, "ann")
     first.stdout.readline()
@@ -169,6 +172,7 @@ def test_a_lock_delay_is_shown_and_can_be_ended(console, shared, tmp_path):
     console.shows(console.part("Holders"), "bob")
 
 
+@pytest.mark.rotating
 def test_ending_a_stopped_session_names_the_process_that_keeps_its_lock(console, cluster, shared):
     holder = shared.start("-c", HOLDER, "ann")
     holder.stdout.readline()
@@ -183,6 +187,7 @@ def test_ending_a_stopped_session_names_the_process_that_keeps_its_lock(console,
     console.shows(console.row("printer"), "its process still holds")
 
 
+@pytest.mark.rotating
 def test_the_editor_asks_for_a_codec_that_is_not_recorded(console, cluster, tmp_path):
     page, raw = console.page, cluster.map("raw", codec="bytes")
     raw.set("a", b"A")
@@ -200,9 +205,11 @@ def test_the_editor_asks_for_a_codec_that_is_not_recorded(console, cluster, tmp_
     assert wait_until(lambda: raw.get("k")) == b"hello"
 
 
+@pytest.mark.rotating
 def test_a_vanished_counter_and_a_node_with_children_are_explained(console, cluster, shared):
     page = console.page
-    assert shared.cli("counter", "add", "visits", 5)[0] == 0
+    with shared.open() as other:  # an open counter would stay at 0
+        other.counter("visits").add(5)
     console.go("resource?name=visits")
     console.press("Edit")
     page.get_by_label("Value as JSON").fill("0")
@@ -216,6 +223,7 @@ def test_a_vanished_counter_and_a_node_with_children_are_explained(console, clus
     console.shows(page.locator("#editor"), "search for the prefix '/a/', and delete them first")
 
 
+@pytest.mark.rotating
 def test_reloading_keeps_the_previous_link_and_back_closes_the_editor(console, cluster):
     page, editor = console.page, console.page.locator("#editor")
     first = console.part("Data").locator("tbody tr").first
