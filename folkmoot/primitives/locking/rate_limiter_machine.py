@@ -26,8 +26,7 @@ ceiling (`_shared_rates.py`). Before, such waiters got reservations at once.
                folkmoot_enqueue(request, count, most_ms) -> [the result of enqueue, *status]
                folkmoot_refund(count, receipt)
                inherited: folkmoot_configure (`base/settings_machine.py`)
-    queries    describe(), folkmoot_describe(limit), folkmoot_usage(now_ms, listed),
-               and the inherited folkmoot_get_settings()
+    queries    describe(), folkmoot_describe(limit), and the inherited folkmoot_get_settings()
     events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
                absent [request]     the waiter was dropped because its session seems dead
 
@@ -49,7 +48,7 @@ import attrs
 
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, LimitExceeded
 from folkmoot.core.state.contract import signature
-from folkmoot.core.state.contract.signature import Between, Index, Milliseconds, Request
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
 from folkmoot.primitives.base.settings_machine import Changes
 from folkmoot.primitives.locking._meters import (
@@ -306,15 +305,12 @@ class RateLimiterMachine(PermitLedger):
             view._ceiling.fit(moment_of(context), [self._ceiling, view._present])
         return view.describe(context)
 
-    @query
-    def folkmoot_usage(self, context: QueryContext, now_ms: Index, listed: Index) -> dict[str, Any]:
-        """Return the limit that was used last, its use, and the first `listed` waiters.
+    def folkmoot_usage(self, now_ms: int, unix_offset: int, listed: int) -> dict[str, Any]:
+        """Return the last limit, its use, and the sessions of `listed` waiters, for monitoring.
 
-        `now_ms` is the caller's estimate of the log time, which stands still in an idle cluster.
-        `next_ms` is the wait for one permit, and `reset_ms` the wait for all of them.
+        `next_ms` is a new caller's wait for one permit, and `reset_ms` the wait for all of them.
         """
-        offset_ms = moment_of(context).unix - context.time
-        now: Any = SimpleNamespace(time=max(context.time, now_ms), unix_offset=offset_ms)
+        now: Any = SimpleNamespace(time=now_ms, unix_offset=unix_offset)
         if self._quota:
             window = self._meters.get(self._quota)
             used = window.used(moment_of(now)) if window else 0
@@ -331,7 +327,7 @@ class RateLimiterMachine(PermitLedger):
             "next_ms": next_ms,
             "reset_ms": reset_ms,
             "waiting": sum(map(len, self._queues)),
-            "waiters": [(one, context.client_name(one)) for one in sessions[:listed]],
+            "waiters": sessions[:listed],
         }
 
     def folkmoot_overridden_by(self, changes: Changes) -> Iterable[str]:

@@ -37,6 +37,7 @@ from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.state.journal import LOSSES
 from folkmoot.core.state.resources.directory import LIST_MAX
 from folkmoot.core.state.resources.queue_census import COUNTS
+from folkmoot.primitives.locking.rate_limiter_machine import RateLimiterMachine
 from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.primitives.messaging.queue_reports import status_of
 from folkmoot.server.admin.findings import add_findings, as_row
@@ -356,13 +357,10 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
     }
     found |= {"holders": [], "holding": 0, "waiters": [], "waiting": 0, "facts": {}}
     answer, now_ms = None, connection.server.replica.local.estimated_log_time()
-    query: list[Any] = ["describe"]
-    if kind == "rate_limiter":  # listing its waiters reads them all, so only its own page does
-        query = ["folkmoot_usage", now_ms, most if most == PARTIES_MAX else 0]
     try:
         # A state machine need not have a `describe` query, and the resource may be gone by now.
         with suppress(BadCommand, ResourceDeleted):
-            answer = await connection.read(number, *query)
+            answer = await connection.read(number, "describe")
     except LimitExceeded:
         found["trouble"] = "not asked: your quota of operations is used up"
     except CommandError:  # hide the error's text, which may contain a stored value
@@ -379,12 +377,24 @@ async def _described(connection: Conversation, row: list[Any], most: int) -> dic
     elif kind == "lock" and (until := answer["delayed_until"]) is not None:
         found["delay"] = {"until": until, "seconds": max(0, until - now_ms) / 1000}
     elif kind == "rate_limiter":
-        waiters = [{"session": one, "client": client} for one, client in answer.pop("waiters")]
-        found |= {"facts": {}, "usage": answer, "waiters": waiters}
+        found |= _limiter(connection, number, now_ms, most)
     elif kind == "topic" and "retention" in answer:
         found |= _topic(answer, most)
     _note_owners(connection, [*found["holders"], *found["waiters"]])
     return found
+
+
+def _limiter(connection: Conversation, number: int, now_ms: int, most: int) -> dict[str, object]:
+    """Describe the limit and the waiters of a rate limiter that the viewer has just read."""
+    state = connection.server.replica.multiplexer
+    resource = state.directory.resources.get(number)
+    if resource is None or not isinstance(resource.machine, RateLimiterMachine):
+        return {}
+    listed = most if most == PARTIES_MAX else 0  # listing any waiters reads them all
+    usage = resource.machine.folkmoot_usage(now_ms, state.unix_offset or 0, listed)
+    owners = filter(None, map(state.sessions.find_holder, usage.pop("waiters")))
+    waiters = [{"session": one.id, "client": one.client_name} for one in owners]
+    return {"facts": {}, "usage": usage, "waiting": usage["waiting"], "waiters": waiters}
 
 
 def _topic(answer: dict[str, Any], most: int) -> dict[str, object]:
