@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -90,13 +91,16 @@ def console(browser, shared, cluster):
         assert errors == []
 
 
-def paste(command):
+def paste(command, url):
     """Run a command in a shell that knows no cluster."""
+    assert shlex.split(command)[:3] == ["folkmoot", "--url", url]
     scripts = os.path.dirname(sys.executable)
     subprocess.run([shutil.which("sh"), "-c", command], env={"PATH": scripts}, check=True)
 
 
-def test_findings_show_everywhere_and_their_remedies_can_be_pasted(console, cluster, tmp_path):
+def test_findings_show_everywhere_and_their_remedies_can_be_pasted(
+    console, cluster, shared, tmp_path
+):
     page, name = console.page, '-<img src=x>  o\'hara "$HOME" größe'
     cluster.queue(name).put(1)
     job = cluster.queue(name).obtain()
@@ -119,7 +123,7 @@ def test_findings_show_everywhere_and_their_remedies_can_be_pasted(console, clus
     console.shows(console.row("o'hara").locator("[data-label=What]"), "is paused")
 
     page.get_by_role("link", name="o'hara").click()
-    paste(page.locator("#view code", has_text="resume").inner_text())
+    paste(page.locator("#view code", has_text="resume").inner_text(), shared.url)
     assert not cluster.queue(name).status().paused
     assert page.locator("img").count() == 0
     job.fail()
@@ -128,7 +132,7 @@ def test_findings_show_everywhere_and_their_remedies_can_be_pasted(console, clus
     console.shows(console.part("History").locator(".pill.bad"), "failed")
     console.expect(console.part("History")).not_to_contain_text("released")
     page.screenshot(path=tmp_path / "schedule.png", full_page=True)
-    paste(page.locator("#view code", has_text="schedule run").inner_text())
+    paste(page.locator("#view code", has_text="schedule run").inner_text(), shared.url)
     assert cluster.schedule("report").describe().requested
 
 
