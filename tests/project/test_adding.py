@@ -38,8 +38,9 @@ def text_of(folder: Path, pattern: str) -> str:
 
 @functools.cache
 def names_in_proxies() -> set[str]:
-    """Return each `SomeMachine.name` in the sources of the proxies."""
-    paths = (path for path in PRIMITIVES.rglob("*.py") if not path.name.endswith("_machine.py"))
+    """Return each `SomeMachine.name` in the sources of the proxies and of the console's actions."""
+    paths = [path for path in PRIMITIVES.rglob("*.py") if not path.name.endswith("_machine.py")]
+    paths.append(ROOT / "folkmoot/server/admin/actions.py")
     return {
         name for path in paths for name in re.findall(r"\b[A-Z_]\w*\.\w+", path.read_text("utf-8"))
     }

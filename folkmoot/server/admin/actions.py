@@ -12,6 +12,7 @@ import anyio
 
 from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unavailable, UsageError
 from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.server.admin.page_data import Parameters
 from folkmoot.server.admin.questions import Conversation
 from folkmoot.server.reports.silent_holders import describe_holder, remedy_for_holder
@@ -19,12 +20,7 @@ from folkmoot.server.reports.silent_holders import describe_holder, remedy_for_h
 TRANSFER_TIMEOUT_S = 3.0
 RELEASE_TIMEOUT_S = 2.0
 """How long the process of an ended session has to release its grants before it is reported."""
-DELAY_MARGIN_MS = 5000
-"""The least remainder of a lock delay that the console ends. The command must be applied before the
-delay is over, or it would evict the next holder.
-"""
 _POLL_S = 0.05
-_ENDED = "it has already ended: nothing was changed"
 _JOB_OUTCOMES = {
     "fail": "has failed this attempt",
     "requeue": "is back in the queue",
@@ -40,16 +36,8 @@ async def break_lock(connection: Conversation, given: Parameters) -> str:
 
 async def end_delay(connection: Conversation, given: Parameters) -> str:
     """End a lock's delay, if it is still the one that lasts until the given log time."""
-    lock, until = given.number("id"), None
-    with suppress(ResourceDeleted):
-        state = await connection.read(lock, "describe", consistency="linearizable")
-        until = state.get("delayed_until") if isinstance(state, dict) else None
-    if until != given.number("until"):
-        raise ConditionFailed(_ENDED)
-    if until - connection.server.replica.local.estimated_log_time() < DELAY_MARGIN_MS:
-        raise ConditionFailed("the delay ends by itself in a few seconds: nothing was changed")
-    if token := await connection.command(lock, "break_lock"):
-        return f"The delay had just ended, so the lock was taken from its holder (token {token})."
+    command = LockMachine.folkmoot_end_delay.__name__
+    await _do(connection, given.number("id"), command, given.number("until"))
     return "The lock delay was ended."
 
 
@@ -133,4 +121,4 @@ async def _do(connection: Conversation, resource: int, command: str, *arguments:
     with suppress(NotHeld, ResourceDeleted):
         if await connection.command(resource, command, *arguments):
             return
-    raise ConditionFailed(_ENDED)
+    raise ConditionFailed("it has already ended: nothing was changed")

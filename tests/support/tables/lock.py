@@ -59,7 +59,7 @@ TABLE = Table(
     operations=operations,
     frees={
         *("folkmoot_add_ttl", "withdraw", "release", "folkmoot_abandon"),
-        *("break_lock", "extend", "unsubscribe"),
+        *("break_lock", "folkmoot_end_delay", "extend", "unsubscribe"),
     },
     filling=[("acquire", [1, 1000])],
     idle=[
@@ -72,6 +72,7 @@ TABLE = Table(
         ("release", [1]),
         ("folkmoot_abandon", [1]),
         ("break_lock", [1]),
+        ("folkmoot_end_delay", [1]),
     ],
     configs=[{"lock_delay_ms": 7}, {}],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import anyio
@@ -123,10 +124,24 @@ async def test_ending_a_delay_spares_the_next_holder(node, client):
     await lock.command("acquire", 2, None)
     found = (await ask(node, "GET /page/resource?name=x"))["resource"]
     line = f"POST /do/end_delay?id={found['id']}&until={found['delay']['until']}"
-    await anyio.sleep(57)
-    assert "ends by itself" in await ask(node, line, 409)
-    await anyio.sleep(5)
+    await anyio.sleep(62)
     assert "already ended" in await ask(node, line, 409)
+    assert (await ask(node, "GET /page/resource?name=x"))["resource"]["holding"] == 1
+
+
+async def test_two_operators_end_one_delay(node, client):
+    lock = client.resource("x", "lock", 1, {"lock_delay_ms": 60_000})
+    await lock.command("folkmoot_abandon", await lock.command("acquire", 1, None))
+    await lock.command("acquire", 2, None)
+    found = (await ask(node, "GET /page/resource?name=x"))["resource"]
+
+    async def click():
+        with suppress(AssertionError):  # one of them is too late
+            await ask(node, f"POST /do/end_delay?id={found['id']}&until={found['delay']['until']}")
+
+    async with anyio.create_task_group() as operators:
+        for _ in range(2):
+            operators.start_soon(click)
     assert (await ask(node, "GET /page/resource?name=x"))["resource"]["holding"] == 1
 
 
