@@ -50,6 +50,10 @@ class Trial:
         one = await self._client()
         self.held = [await one.lock(f"lock/{number}").acquire() for number in range(count)]
 
+    async def quotas(self, count: int) -> None:
+        limiter = partial((await self._client()).rate_limiter, rate=100, window="month")
+        await _repeat(lambda number: limiter(f"user/{number}").acquire_nowait(), count, 64)
+
     async def watches(self, count: int) -> None:
         data = (await self._client()).map("data")
         for number in range(count):
@@ -78,6 +82,7 @@ MEMORY: dict[str, Row] = {
     "key with 100 bytes": (Trial.keys, 300_000),
     "key with 10,000 bytes": (partial(Trial.keys, value=100 * VALUE), 30_000),
     "held lock": (Trial.locks, 10_000),
+    "idle quota": (Trial.quotas, 50_000),
     "watch of a key": (Trial.watches, 10_000),
 }
 TIME: dict[str, Row] = {

@@ -8,21 +8,28 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any
 
+_EMPTY: Any = {}
+
 
 class PermitQueue:
     """A rate limiter's waiting requests, in order of arrival.
 
     It also tracks the sessions that have not confirmed receiving permits, and so may be dead.
+
+    Most limiters never have a waiter, so all share their empty tables, to which nothing is added.
+    The first waiter gets new ones.
     """
 
+    __slots__ = ("_arrivals", "_counts", "_requests", "permits", "promised_until", "unconfirmed")
+
     def __init__(self) -> None:
-        self._counts: OrderedDict[tuple[int, int], int] = OrderedDict()
-        self._requests: dict[int, set[int]] = {}
-        self._arrivals: dict[tuple[int, int], int] = {}
+        self._counts: OrderedDict[tuple[int, int], int] = _EMPTY
+        self._requests: dict[int, set[int]] = _EMPTY
+        self._arrivals: dict[tuple[int, int], int] = _EMPTY
         """The log index of each request that arrived while another rate had waiters."""
         self.permits = 0
         """The total number of permits that the waiters have requested."""
-        self.unconfirmed: dict[int, int] = {}
+        self.unconfirmed: dict[int, int] = _EMPTY
         """For each session that has waiters, the log time in ms of the oldest grant of permits
         whose receipt its client has not confirmed.
         """
@@ -47,7 +54,11 @@ class PermitQueue:
         return self._requests.get(session, set())
 
     def add(self, session: int, request: int, count: int, arrival: int = 0) -> None:
-        self.remove(session, request)
+        if self._counts:
+            self.remove(session, request)
+        else:
+            self._counts, self._requests = OrderedDict(), {}
+            self._arrivals, self.unconfirmed = {}, {}
         if arrival:
             self._arrivals[session, request] = arrival
         self._counts[session, request] = count
@@ -85,7 +96,9 @@ class PermitQueue:
         return [waiters, sorted(self.unconfirmed.items()), *promise] if waiters else []
 
     def restore(self, fields: list[Any]) -> None:
-        waiters, unconfirmed, *promise = fields or ([], [])
+        if not fields:
+            return
+        waiters, unconfirmed, *promise = fields
         for waiter in waiters:
             self.add(*waiter)
         self.unconfirmed = dict(unconfirmed)

@@ -65,6 +65,8 @@ With more lengths, a search of the sorted prefixes is faster.
 Filter = tuple[str, str]
 EVERYTHING: Filter = (PREFIX, "")
 _JUST_EVERYTHING = {EVERYTHING: 0}
+_EMPTY_DICT: dict[Any, Any] = {}
+_EMPTY_LIST: list[int] = []
 
 
 @lazy_attrs.define(eq=False)
@@ -93,6 +95,8 @@ class Subscriptions:
     - Each filter's subscribers, and `_everybody`, are in ascending order. The order of publishing
       therefore depends only on the state, and is the same after a restore.
     - `_order` holds every prefix that has a subscriber. It is None until the first prefix is added.
+    - Most resources are never watched, so all share their empty tables, which are never modified.
+      The first subscriber gets new ones.
     """
 
     __slots__ = (
@@ -110,14 +114,14 @@ class Subscriptions:
 
     def __init__(self, keys: Set[str] | None = None) -> None:
         """Allow `EVERYTHING` and filters for `keys`, or any key and prefix if `keys` is None."""
-        self._own: dict[int, _Own] = {}
-        self._everybody: list[int] = []
-        self._keys: dict[str, list[int]] = {}
-        self._prefixes: dict[str, list[int]] = {}
+        self._own: dict[int, _Own] = _EMPTY_DICT
+        self._everybody = _EMPTY_LIST
+        self._keys: dict[str, list[int]] = _EMPTY_DICT
+        self._prefixes: dict[str, list[int]] = _EMPTY_DICT
         self._order: SortedKeys[str] | None = None
-        self._lengths: dict[int, int] = {}
+        self._lengths: dict[int, int] = _EMPTY_DICT
         """How many prefixes there are of each length, in rising order of length."""
-        self._nested: dict[str, list[str]] = {}
+        self._nested: dict[str, list[str]] = _EMPTY_DICT
         """Cached results of `_find_nested`, cleared whenever a prefix is added or removed."""
         self._count = 0
         self._allowed = keys
@@ -162,6 +166,9 @@ class Subscriptions:
         Filters are restored in a different order than they were set, and rejecting one would keep
         the server from starting.
         """
+        if not self._own:
+            self._own, self._everybody, self._keys = {}, [], {}
+            self._prefixes, self._lengths, self._nested = {}, {}, {}
         table = self._table(kind)
         own = self._own.get(subscriber) or _Own()
         assert (kind, text) not in own.owners, f"{subscriber} has set {kind} {text!r} twice"

@@ -90,7 +90,7 @@ class Lease(Session):
         lease.followers, lease.is_shared = tuple(followers), bool(shared)
         for resource_id in opened:
             resource = lease.opened[resource_id] = resources[resource_id]
-            resource.sessions.add(lease.id)
+            resource.add_session(lease.id)
         return lease
 
 

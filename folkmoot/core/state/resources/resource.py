@@ -5,7 +5,7 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 import attrs
@@ -71,7 +71,8 @@ class Resource:
     creator: int | str
     """The creator's client identity, or its session ID if it has no such identity."""
     machine: Machine = attrs.field(repr=False)
-    sessions: set[int] = attrs.field(factory=set, repr=False)
+    sessions: Collection[int] = attrs.field(default=(), repr=False)
+    """A tuple until a second session opens the resource, because a set takes 216 bytes."""
     writers: tuple[str, ...] = ()
     """The identities that are charged for the resource's bytes because they wrote to it."""
     codec: str = ""
@@ -139,6 +140,24 @@ class Resource:
             resource.note_contest()
         return resource
 
+    def add_session(self, session_id: int) -> None:
+        """Add a session to `sessions`, unless it is there."""
+        sessions = self.sessions
+        if not sessions:
+            self.sessions = (session_id,)
+        elif isinstance(sessions, set):
+            sessions.add(session_id)
+        else:
+            self.sessions = {*sessions, session_id}
+
+    def remove_session(self, session_id: int) -> None:
+        """Remove a session from `sessions`, if it is there."""
+        sessions = self.sessions
+        if isinstance(sessions, set) and len(sessions) > 1:
+            sessions.discard(session_id)
+        elif session_id in sessions:
+            self.sessions = ()
+
     def config_with(self, limits: Mapping[str, Any]) -> dict[str, Any]:
         """Return the configuration that the resource has once a command carries these limits."""
         if limits and self.machine.folkmoot_has_one_limit:
@@ -169,6 +188,8 @@ class Resource:
             self.fault, self.is_placeholder = machine.fault, False
         self.commands = machine.commands
         self.is_built_in = is_built_in(type(machine))
+        if self.is_built_in and self.type_name == machine.type_name:
+            self.type_name = machine.type_name  # all resources of the type share this string
         self.by_entries = machine.retention is Retention.ENTRIES
         self.owned = NOTHING
         if self.by_entries:

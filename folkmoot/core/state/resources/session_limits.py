@@ -5,7 +5,6 @@ Pure: no I/O, no clock, no randomness. `arguments.py` applies them.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,9 +14,11 @@ _Limits = tuple[tuple[str, Any], ...]
 class SessionLimits:
     """The limits of a resource's sessions, by session ID."""
 
+    __slots__ = ("_by_session", "_sessions")
+
     def __init__(self) -> None:
         self._by_session: dict[int, _Limits] = {}
-        self._sessions: Counter[_Limits] = Counter()
+        self._sessions: dict[_Limits, int] = {}
 
     def __bool__(self) -> bool:
         return bool(self._by_session)
@@ -37,8 +38,8 @@ class SessionLimits:
             if not self._sessions[before]:
                 del self._sessions[before]
         if limits:
-            self._by_session[session] = tuple(sorted(limits.items()))
-            self._sessions[self._by_session[session]] += 1
+            carried = self._by_session[session] = tuple(sorted(limits.items()))
+            self._sessions[carried] = self._sessions.get(carried, 0) + 1
 
     def snapshot(self) -> list[object]:
         """Return the limits as plain data."""

@@ -78,7 +78,7 @@ class SessionEnd:
             resource = opened.pop(resource_id)
             self._sessions.watches.closed(session, resource)
             context.notify_session_ended(resource, session.id)
-            resource.sessions.remove(session.id)
+            resource.remove_session(session.id)
             if resource.session_limits:
                 context.arguments.record(resource, session.id, {})
         if not opened:

@@ -79,7 +79,7 @@ class TailDiesWithItsClients(Checker):
         for one in state.directory.resources.values():
             is_ahead = one.machine.stays_until > state.index + 1024
             is_lock = one.type_name == "semaphore" or (one.type_name == "lock" and not one.config)
-            if not is_lock or one.sessions & owners or is_ahead:
+            if not is_lock or owners.intersection(one.sessions) or is_ahead:
                 found[one.name] = pack(one.machine.snapshot())
         return found
 
