@@ -18,7 +18,12 @@ VALUE_DEPTH_MAX = 64
 
 def pack_value(value: object) -> bytes:
     """Encode a value. Raises UsageError if `unpack_value` could not decode it."""
-    if type(value) is bytes or (type(value) is int and -(1 << 63) <= value < 1 << 64):
+    if (
+        type(value) is bytes
+        or (type(value) is int and -(1 << 63) <= value < 1 << 64)
+        or (type(value) is str and value.isascii())
+        or type(value) is float
+    ):
         return pack_checked(value)
     return pack_relaxed(value, VALUE_DEPTH_MAX)
 
