@@ -461,7 +461,7 @@ class Operation:
         for position, value in enumerate(args):
             self._check_value(position, value)
             for check in self.parameters[position][1].of(type(value)):
-                if isinstance(check, SizeCheck):
+                if isinstance(check, SizeCheck) and not check.least:
                     short.append((position, check.short(type(value))))
                 elif isinstance(check, RangeCheck):
                     ranges.append((position, check.least, check.most))
