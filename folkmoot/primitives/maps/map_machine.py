@@ -841,8 +841,8 @@ class MapMachine(ComputingMachine):
             if old is None:
                 self._keys.add(key)
                 self._size_bytes += len(key)
-            elif key in ordinals:
-                parts.append((versions[key], ordinals[key]))
+            elif old_ordinal := ordinals.get(key):
+                parts.append((versions[key], old_ordinal))
             else:
                 context.supersede(versions[key])
         context.supersede_all((), parts)
