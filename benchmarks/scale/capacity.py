@@ -82,7 +82,7 @@ MEMORY: dict[str, Row] = {
     "key with 100 bytes": (Trial.keys, 300_000),
     "key with 10,000 bytes": (partial(Trial.keys, value=100 * VALUE), 30_000),
     "held lock": (Trial.locks, 10_000),
-    "idle quota": (Trial.quotas, 50_000),
+    "idle quota": (Trial.quotas, 10_000),
     "watch of a key": (Trial.watches, 10_000),
 }
 TIME: dict[str, Row] = {

@@ -270,3 +270,22 @@ async def test_calls_of_one_operation(operation, most, monkeypatch) -> None:
                 await calls[operation]()
             found += counts
         assert statistics.quantiles(found)[0] <= most  # under load, that is half of them
+
+
+@pytest.mark.parametrize("value", [b"v" * 100, "v" * 100, 1.5, 7])
+async def test_set_many_makes_one_call_for_each_plain_value(value):
+    async with folkmoot.open("memory://") as cluster:
+        table, values = cluster.map("m"), dict.fromkeys(map(str, range(1000)), value)
+        await table.set_many(values)
+        with counted_calls() as counts:
+            await table.set_many(values)
+        assert counts[0] < 1800
+        assert await table.get("999") == value
+
+
+async def test_a_new_proxy_builds_no_codecs():
+    async with folkmoot.open("memory://") as cluster:
+        kept = cluster.map("m")
+        with counted_calls() as counts:
+            assert cluster.map("m") is not kept
+        assert counts[0] <= 18

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple, Unpack
 
-from folkmoot.client.resource import Operation, Owner
+from folkmoot.client.resource import Operation, Owner, ResourceHandle
 from folkmoot.client.session.loan import DIRECT_CALL
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import unknown_option
@@ -22,10 +22,6 @@ from folkmoot.primitives.base.options import Fence
 from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.primitives.watching.subscription_table import KEY
 from folkmoot.primitives.watching.watch import StateSource, Watch
-
-if TYPE_CHECKING:
-    from folkmoot.client.client import ResourceHandle
-
 
 C = TypeVar("C")
 R = TypeVar("R")
@@ -73,7 +69,8 @@ class Proxy:
         def __new__(cls, *args, **options):
             """Return a proxy, or its blocking form for a resource of `folkmoot.sync`."""
             first = args[0] if args else next(iter(options.values()), None)
-            if hasattr(type(first), "_blocking_proxy"):  # a resource or cluster of `folkmoot.sync`
+            # On a class, `hasattr` builds an error message for a missing attribute, which is slow.
+            if type(first) is not ResourceHandle and hasattr(type(first), "_blocking_proxy"):
                 return first._blocking_proxy(cls, args, options)  # noqa: SLF001
             proxy = super().__new__(cls)
             vars(proxy)["_folkmoot_arguments"] = args, options  # pickling repeats this call
