@@ -64,6 +64,7 @@ by up to this much, so that the following waiters catch up.
 """
 WAITER_BYTES = 24
 GRANTED, ABSENT = "done", "absent"
+_NO_RANGES: Mapping[int, int] = {}
 
 
 def rate_setting(rate: int) -> dict[str, int]:
@@ -93,7 +94,7 @@ class PermitLedger(ConfigurableMachine):
         self._drafted: dict[str, dict[str, Any]] | None = None
         """In a copy made by `draft`, the limit of each kind that the transaction has used."""
         self._is_draft_of_configured = False
-        self._returned: dict[int, int] = {}
+        self._returned = _NO_RANGES
         """Refunded time ranges that cannot be reused yet, because later reservations follow them.
         Maps the end of each range to its start. Adjacent ranges are merged.
         """

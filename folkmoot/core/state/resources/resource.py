@@ -6,13 +6,14 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 from typing import Any, Protocol
 
 import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
-from folkmoot.core.protocol.codec import pack
+from folkmoot.core.protocol.codec import pack, pack_checked, unpack
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.contract.signature import Operation
 from folkmoot.core.state.machine import (
@@ -41,6 +42,9 @@ It exceeds every `Changes.period`, so ordinary commands do not mark the resource
 for the next snapshot.
 """
 
+_shared_config = lru_cache(maxsize=64)(unpack)
+"""Decodes a configuration. Equal bytes give the same dict, which many resources can then share."""
+
 
 class CachedTotal(Protocol):
     """A total that depends on the state of resources (core/state/access/usage.py)."""
@@ -67,7 +71,10 @@ class Resource:
     type_name: str
     version: int
     config: dict[str, Any]
-    """The arguments that created it or, for a built-in machine, that commands last carried."""
+    """The arguments that created it or, for a built-in machine, that commands last carried.
+
+    Other resources may share the dict, so it is replaced instead of modified.
+    """
     creator: int | str
     """The creator's client identity, or its session ID if it has no such identity."""
     machine: Machine = attrs.field(repr=False)
@@ -189,7 +196,9 @@ class Resource:
         self.commands = machine.commands
         self.is_built_in = is_built_in(type(machine))
         if self.is_built_in and self.type_name == machine.type_name:
-            self.type_name = machine.type_name  # all resources of the type share this string
+            # Applications create many resources that differ only in name. These share the rest.
+            self.type_name = machine.type_name
+            self.config = _shared_config(pack_checked(self.config))
         self.by_entries = machine.retention is Retention.ENTRIES
         self.owned = NOTHING
         if self.by_entries:

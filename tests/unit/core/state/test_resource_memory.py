@@ -8,6 +8,7 @@ import pytest
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resources.resource import Resource
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from tests.support.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
@@ -37,7 +38,7 @@ async def test_a_held_lock_is_small():
         assert held[0].token < held[1].token
 
 
-@pytest.mark.parametrize(("is_open", "most"), [(True, 2200), (False, 1500)])
+@pytest.mark.parametrize(("is_open", "most"), [(True, 1900), (False, 1150)])
 async def test_an_idle_quota_is_small(is_open, most):
     async with rig() as cluster:
         client, config = await cluster.client(), {"rate": 100, "window_ms": 1 << 40}
@@ -60,3 +61,13 @@ def test_a_resource_lists_each_of_its_sessions_once(count):
         assert sorted(resource.sessions) == sessions
         resource.remove_session(sessions.pop())
     assert not resource.sessions
+
+
+def test_resources_share_only_a_config_that_is_stored_alike():
+    configs = [{"a": 1, "b": 2}, {"b": 2, "a": 1}, {"a": True, "b": 2}, {"a": 1.0, "b": 2}]
+    for config in configs:
+        first, second = (
+            Resource(2, "name", "lock", 1, dict(config), 1, LockMachine({})) for _ in range(2)
+        )
+        assert first.config is second.config
+        assert repr(first.config) == repr(config)
