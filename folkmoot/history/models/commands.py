@@ -30,7 +30,9 @@ COMMANDS = {
     "id_generator": _NUMBER,
     "latch": _WATCH | {"count_down", "wait", "withdraw", "reset"},
     "list": _WATCH | {"insert", "set", "pop", "remove", "clear"},
-    "lock": _GRANT | _SETTINGS | {"acquire", "break_lock", "folkmoot_abandon", "folkmoot_end_delay"},
+    "lock": _GRANT
+    | _SETTINGS
+    | {"acquire", "break_lock", "folkmoot_abandon", "folkmoot_end_delay"},
     "map": _MAP | _SETTINGS | _COMPUTING | {"folkmoot_store"},
     "multi_map": _KEYS,
     "queue": {

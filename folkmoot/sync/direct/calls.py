@@ -32,13 +32,11 @@ from folkmoot.client.resource import (
 from folkmoot.client.session.codec_state import Encoding
 from folkmoot.client.session.loan import DIRECT_CALL, LentCommand, LentRead, NeedsLoop, Progress
 from folkmoot.core.protocol.client_frames import weigh_operation
-from folkmoot.core.public_names import is_ours
 from folkmoot.core.types import Consistency, Duration, integer, level, seconds
 from folkmoot.runtime.backend import ON_BEHALF_OF, running_loop
 from folkmoot.runtime.wakeup import Waiter
 from folkmoot.sync.direct.exchange import Exchange, new_command
 from folkmoot.sync.direct.lender import LoanPolicy
-from folkmoot.sync.direct.patches import inner_proxy
 from folkmoot.sync.runtime import thread
 from folkmoot.sync.runtime.process import Process, this_process
 
@@ -94,15 +92,6 @@ def borrow(
             if block.why_lost() is not None:
                 return None
     return loan
-
-
-def may_call_directly(proxy: Any) -> bool:
-    """Return whether an async proxy is built in, and any thread may run its codec."""
-    if not is_ours(type(proxy)):
-        return False
-    # For a missing attribute, `getattr` would build an error message, which is slow.
-    values = getattr(inner_proxy(proxy), "__dict__", {}).get("_values")
-    return values is None or bool(getattr(values, "_is_thread_safe", False))
 
 
 class DirectCall:

@@ -10,6 +10,8 @@ from functools import cache
 from operator import attrgetter
 from types import FunctionType
 
+from folkmoot.core.public_names import is_ours
+
 
 class Methods:
     """Checks the public methods of a built-in proxy class for patches, and those of any proxy that
@@ -39,6 +41,18 @@ _shared: Callable[[type, type], Methods] = cache(Methods)
 def methods_of(proxy: object) -> Methods:
     """Return the cached object that checks this proxy's class for patched methods."""
     return _shared(type(proxy), type(inner_proxy(proxy)))
+
+
+def direct_methods_of(proxy: object) -> Methods | None:
+    """Like `methods_of`, but return None if a custom class or codec needs the event loop."""
+    if not is_ours(type(proxy)):
+        return None
+    inner = inner_proxy(proxy)
+    # For a missing attribute, `getattr` would build an error message, which is slow.
+    values = getattr(inner, "__dict__", {}).get("_values")
+    if values is not None and not getattr(values, "_is_thread_safe", False):
+        return None
+    return _shared(type(proxy), type(inner))
 
 
 def inner_proxy(proxy: object) -> object:
