@@ -144,7 +144,7 @@ class Loan:
         """
         sock, frame, results = self._socket, exchange.request.frame, exchange.results
         exchange.sent_at = self.client.now()
-        steps = (
+        steps: tuple[Step, ...] = (
             partial(self._turns.pop, progress, False),
             self._acquire,
             partial(setattr, self, "pending", exchange),
