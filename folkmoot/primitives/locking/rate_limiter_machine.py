@@ -309,6 +309,7 @@ class RateLimiterMachine(PermitLedger):
         """Return the last limit, its use, and the sessions of `listed` waiters, for monitoring.
 
         `next_ms` is a new caller's wait for one permit, and `reset_ms` the wait for all of them.
+        `others` is the number of other limits against which permits still count.
         """
         now: Any = SimpleNamespace(time=now_ms, unix_offset=unix_offset)
         if self._quota:
@@ -321,8 +322,10 @@ class RateLimiterMachine(PermitLedger):
             used, next_ms = burst - available, self._wait_behind_queue(now, 1)
         queues = filter(None, self._queues) if listed else ()
         sessions = [one[0] for queue in queues for one in queue.snapshot()[0][:listed]]
+        others = [meter for name, meter in self._meters.items() if name != self._quota]
         return {
             "limit": self.folkmoot_config(),
+            "others": sum(meter.used(moment_of(now)) > 0 for meter in others),
             "used": used,
             "next_ms": next_ms,
             "reset_ms": reset_ms,

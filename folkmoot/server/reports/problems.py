@@ -47,6 +47,8 @@ class Finding(NamedTuple):
     advice: str = ""
     resources: tuple[str, ...] = ()
     """The names of the resources that the finding is about."""
+    kind: str = "queue"
+    """What a finding about jobs concerns: a "queue" or a "schedule"."""
 
     def addressed(self, program: str) -> Finding:
         """Begin the commands for its resources with `program`, such as "folkmoot --url URL"."""

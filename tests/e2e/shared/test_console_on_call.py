@@ -149,6 +149,10 @@ def test_a_limiter_shows_its_limit_and_waiters(console, cluster, shared, tmp_pat
     console.go("resource?name=daily")
     console.shows(console.part("Limiter"), "3 per day")
     console.shows(console.part("Limiter"), "of 3 used today (UTC)")
+    console.shows(console.part("Limiter"), "Not listed")
+    cluster.rate_limiter("quota/acme", rate=100, per=6000).acquire()
+    console.go("resource?name=quota/acme")
+    console.shows(console.part("Limiter"), "Other limits1 more")
 
     cluster.rate_limiter("smtp", rate=1, per=3600).acquire()
     shared.start("-c", WAITER)

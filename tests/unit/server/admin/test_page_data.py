@@ -159,7 +159,7 @@ async def test_every_row_is_marked_although_the_overview_is_short(node, client, 
     for name in "abc":
         await client.resource(name, "schedule").command("folkmoot_pause", True, 0)
     listed = [one["text"] for one in (await ask(node, "GET /page/cluster"))["findings"]]
-    assert listed == ["schedule 'a' is paused", "more resources are affected"]
+    assert listed == ["schedule 'a' is paused", "more schedules are affected"]
     rows = (await ask(node, "GET /page/resources"))["rows"]
     assert [one["resources"] for row in rows for one in row["findings"]] == [["a"], ["b"], ["c"]]
 
