@@ -140,7 +140,7 @@ def test_doctor_names_the_timeouts_until_they_are_set(facts, session_s, settings
 @pytest.mark.parametrize("running", [1, 2, 3])
 def test_starting_voters_is_advised_only_if_too_few_are_running(running):
     found = attrs.evolve(view((1,) * running, leader=None), leader=None)
-    state, _, text, advice, _ = problems_of(found, MEASURES)[0]
+    state, _, text, advice, *_ = problems_of(found, MEASURES)[0]
     assert (state, text) == (State.CRITICAL, "no leader")
     assert ("Start a majority" in advice) == (running == 1)
 
@@ -150,7 +150,7 @@ def test_a_stall_is_blamed_on_the_disk_only_if_the_member_waits_for_it(own_s):
     found = view()
     found.member(2).seen_by_leader["stalled_s"] = 9
     found.member(2).storage["stalled_s"] = own_s
-    ((_, _, text, advice, _),) = problems_of(found, MEASURES)
+    ((_, _, text, advice, *_),) = problems_of(found, MEASURES)
     assert text == "member 2 has stored nothing for 9 s"
     assert ("disk" in advice) == (own_s == 9)
 
