@@ -26,7 +26,7 @@ IGNORED = {
     *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
     *("queue.folkmoot_configure", "topic.folkmoot_configure", "folkmoot_leave_if_silent"),
     *("queue.folkmoot_reset_settings", "topic.folkmoot_reset_settings"),
-    *("queue.folkmoot_join", "queue.folkmoot_wait_for_job"),
+    *("queue.folkmoot_join", "queue.folkmoot_wait_for_job", "lock.folkmoot_end_delay"),
     *("folkmoot_compute", "folkmoot_stop_waiting", "folkmoot_end_computing"),
     *(
         f"{kind}.folkmoot_{name}"

@@ -43,6 +43,7 @@ def test_exactly_the_operator_commands_need_the_admin_permission() -> None:
         *(
             "id_generator.compare_and_set",
             "id_generator.set",
+            "lock.folkmoot_end_delay",
             "read_write_lock.evict",
             "semaphore.evict",
             "semaphore.resize",
