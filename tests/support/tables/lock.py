@@ -10,6 +10,10 @@ import folkmoot
 from tests.support.tables import SUBSCRIBE, Operation, Table
 
 
+def _breaking(args: list[int], number: int) -> Operation:
+    return "folkmoot_end_delay" if args and number % 4 == 2 else "break_lock", args
+
+
 def operations(random: Random, number: int) -> list[Operation]:
     request = random.randrange(1, 5)
     settings = {"lock_delay_ms": random.choice([0, 3, 7])}
@@ -21,7 +25,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("withdraw", [request]),
         ("release", [number]),
         ("release" if number % 2 else "folkmoot_abandon", [number]),
-        ("break_lock", random.choice([[], [number]])),
+        _breaking(random.choice([[], [number]]), number),
         ("folkmoot_reset_settings", []) if number % 5 == 1 else ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
