@@ -7,7 +7,8 @@ published but not committed: it finishes that request as an ordinary operation.
 
 A signal handler or a finalizer can raise, block or call the cluster between any two lines of the
 borrower. So a borrower holds no lock while Python code runs, and changes shared state only in
-sequences of C calls that nothing can interrupt.
+sequences of C calls that nothing can interrupt. The one exception is the TLS state, for which the
+loop waits only briefly.
 
 Read `lender.py` first, then `loan.py` and `exchange.py`. `calls.py` has reads and writes,
 `locks.py` has locks, `secure_loan.py` adds TLS, and `patches.py` detects mocked methods. See
