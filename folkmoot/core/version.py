@@ -3,4 +3,4 @@
 Reading it from the installed package's metadata would take a tenth of a server's startup time.
 """
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
