@@ -453,3 +453,13 @@ async def test_an_operation_has_no_timeout_of_its_own() -> None:
     async with folkmoot.open("memory://") as cluster:
         with pytest.raises(folkmoot.UsageError, match="set it on the transaction"):
             cluster.transaction().do(cluster.counter("c").add, 1, timeout=1)
+
+
+async def test_the_refusal_of_two_sets_names_the_argument_that_causes_it():
+    async with folkmoot.open("memory://") as cluster:
+        stock = cluster.map("stock")
+        with pytest.raises(folkmoot.BadCommand, match="with owned=True, must be the only one"):
+            async with cluster.transaction() as t:
+                t.do(stock.set, "a", 1, owned=True)
+                t.do(stock.set, "b", 1)
+        assert await stock.size() == 0
