@@ -131,15 +131,11 @@ class Found(Generic[T]):
         return keys
 
     async def decoded(self, decode: Callable[[str, T], V], where: Range) -> dict[str, V]:
-        """Return the decoded items whose keys are in `where`.
-
-        The keys are checked again because a subclass of `Range` can exclude keys that the server
-        returned.
-        """
+        """Return the decoded items that `where`, the range that was read, selects."""
         values: dict[str, V] = {}
 
         def add(part: dict[str, T]) -> None:
-            values.update({key: decode(key, item) for key, item in part.items() if key in where})
+            values.update({key: decode(key, item) for key, item in where.narrow(part).items()})
 
         await each(self.parts(), add)
         return values

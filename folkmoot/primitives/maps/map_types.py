@@ -119,6 +119,13 @@ class Range:
         below = self.stop is None or key < self.stop
         return below and key >= self.start and key.startswith(self.prefix)
 
+    def narrow(self, items: dict[str, V]) -> dict[str, V]:
+        """Return the selected items among those that a server has found within the bounds.
+
+        That is all of them, unless a subclass excludes more keys than the bounds do.
+        """
+        return items
+
     def filter(self) -> Filter:
         """Return a key or prefix filter that covers the range. It may match other keys too."""
         if self == Range.of_key(self.start):

@@ -93,7 +93,7 @@ class MapCopy:
         found = await read_pages(read_page, _row_of, where, since, backlog)
         previous = None if self.has_new_codec else self._state
         self.clear()
-        await self._load(part.items() for part in found.parts())
+        await self._load(map(where.narrow, found.parts()))
         if previous is not None and previous.versions.merged() == self._versions.older:
             self._state, self._items = previous, previous.items
         return self._state_at(found.revision)
@@ -103,7 +103,8 @@ class MapCopy:
         if self.has_new_codec:
             stored, versions = self._data, self._versions
             self.clear()
-            await self._load(slices((key, (stored[key], versions.of(key))) for key in stored))
+            rows = ((key, (stored[key], versions.of(key))) for key in stored)
+            await self._load(map(dict, slices(rows)))
         elif any(map(self._is_affected_by, events)):
             self._items, self._versions = self._items.copy(), self._versions.copy()
         await each(slices(events), self._apply_all)
@@ -117,19 +118,18 @@ class MapCopy:
         self._state = State(self._items, revision, self._versions)
         return self._state
 
-    async def _load(self, parts: Iterable[Iterable[tuple[str, _Row]]]) -> None:
+    async def _load(self, parts: Iterable[dict[str, _Row]]) -> None:
         """Fill an empty copy in steps, yielding to the event loop between them.
 
         `_data` is filled before `_items`, so that no single step has to resize both dicts.
         """
         loaded: list[dict[str, bytes]] = []
 
-        def add_data(items: Iterable[tuple[str, _Row]]) -> None:
-            where, versions = self._source.where, self._versions.older
+        def add_data(rows: dict[str, _Row]) -> None:
+            versions = self._versions.older
             part: dict[str, bytes] = {}
-            for key, row in items:
-                if key in where:
-                    part[key], versions[key] = row
+            for key, row in rows.items():
+                part[key], versions[key] = row
             self._bytes += _total_size(part, part.values())
             self._data.update(part)
             loaded.append(part)
