@@ -25,22 +25,22 @@ ROOT = Path(__file__).parents[1]
 SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
 OUTPUTS = ROOT / "benchmarks" / "results" / "checks"
 COMMANDS = {
-    "sim": "-m tests.search.sim --first 62000000 --seeds 1000",
-    "disks": "-m tests.search.sim --with small-disks --first 825000 --seeds 15",
-    "leases": "-m tests.search.sim --with leases --first 703000 --seeds 40",
-    "one-host": "-m tests.search.sim --with one-host --first 9613000 --seeds 100",
+    "sim": "-m tests.search.sim --first 63000000 --seeds 1000",
+    "disks": "-m tests.search.sim --with small-disks --first 826000 --seeds 15",
+    "leases": "-m tests.search.sim --with leases --first 704000 --seeds 40",
+    "one-host": "-m tests.search.sim --with one-host --first 9614000 --seeds 100",
     "model": "-m tests.search.model",
-    "programs": "-m tests.search.programs --first 950700 --seeds 100",
-    "blocking": "-m tests.search.programs --blocking --first 951900 --seeds 100",
+    "programs": "-m tests.search.programs --first 952700 --seeds 100",
+    "blocking": "-m tests.search.programs --blocking --first 953900 --seeds 100",
     "contract": "-m tools.thorough tests/contracts/grants/test_contract.py -n 3 --timeout 120",
     "outcomes": "-m tools.thorough tests/contracts/outcomes --timeout 3600",
     "misbehaviour": "-m tools.thorough tests/contracts/misbehaviour -n 3 --timeout 120",
     "machines": "-m tools.thorough tests/e2e/cluster/test_machine_mistakes.py -n 3 --timeout 300",
-    "applications": "-m tests.testbeds.applications --first 230 --seeds 3",
+    "applications": "-m tests.testbeds.applications --first 240 --seeds 3",
     "web": "-m tools.thorough tests/e2e/frameworks/web --timeout 300",
-    "faults": "-m tests.testbeds.cells --fault each --rounds 1 --seed 87",
-    "shared": "-m benchmarks.one_host.shared_faults --seed 6 --seconds 180",
-    "procedures": "-m tests.search.procedures --first 132 --seeds 4",
+    "faults": "-m tests.testbeds.cells --fault each --rounds 1 --seed 88",
+    "shared": "-m benchmarks.one_host.shared_faults --seed 7 --seconds 180",
+    "procedures": "-m tests.search.procedures --first 140 --seeds 4",
     "namespaces": (
         "-m benchmarks.network --check --systems folkmoot --faults outage-2 forgotten "
         "silent-proxies power-off new-address"
@@ -50,8 +50,8 @@ COMMANDS = {
     "soak": "-m benchmarks.cluster.soak --minutes 120 --rate 0.2",
     "bugs": "-m tests.search.planted --seconds 10",
     "inputs": "-m tests.search.inputs --seconds 420",
-    "protocol": "-m tests.search.fuzz --first 110000 --seconds 90",
-    "rules": "-m tests.search.fuzz --with rules --first 110000 --seconds 60",
+    "protocol": "-m tests.search.fuzz --first 120000 --seconds 90",
+    "rules": "-m tests.search.fuzz --with rules --first 120000 --seconds 60",
     "mutants": "-m tests.search.mutants --one-in 10 --seconds 3000",
     "thorough": (
         "-m tools.thorough --deselect=tests/search --deselect=tests/contracts "
