@@ -168,6 +168,20 @@ class Release:
             await process.stdin.aclose()
             await process.wait()
 
+    @asynccontextmanager
+    async def sharer(self, url):
+        """Yield a function that runs a step of `sharer.py`, and returns its result."""
+        async with running([sys.executable, HERE / "sharer.py", url], self.environment) as process:
+            output = BufferedByteReceiveStream(process.stdout)
+
+            async def step(line):
+                await process.stdin.send(f"{line}\n".encode())
+                return json.loads(await output.receive_until(b"\n", 1000))
+
+            yield step
+            await process.stdin.aclose()
+            await process.wait()
+
     async def install_on(self, server, servers):
         with mock.patch.dict(os.environ, self.environment):
             await restart(server)
