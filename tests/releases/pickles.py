@@ -50,6 +50,7 @@ PROXIES = {
 }
 """The options for each method of `Cluster` that returns a proxy."""
 QUOTAS = {"hourly": {"window": 3600}, "daily": {"window": "day", "timezone": "Europe/Berlin"}}
+LARGE_QUOTA = 1 << 53
 CONFIG = folkmoot.ClientConfig(name="queued job", session_timeout_s=30)
 
 
@@ -93,20 +94,25 @@ def samples_of_quotas():
     return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
 
 
-def samples_of_pools():
-    """Return pickles of pools, which releases before 0.11.0 lack."""
+def samples_since_0_11():
+    """Return pickles of pools, large quotas, and what a job can return or raise about them."""
     if not hasattr(folkmoot, "Pool"):
         return {}
-    pickled = {}
+    objects = {"error no_result": folkmoot.NoResult("job 1 is dead", cause="dead", reason="why")}
+    with folkmoot.sync.open("memory://") as cluster:
+        pool = cluster.pool("pool", ["a", 1])
+        with pool.hold(label="job"):
+            objects["result pool_description"] = pool.describe()
     for api, module in ("async", folkmoot), ("sync", folkmoot.sync):
         cluster = module.open(f"folkmoot://{ADDRESS}", config=CONFIG)
-        pickled[f"{api} pool"] = pickle.dumps(cluster.pool("pool", ["a", 1]), PROTOCOL)
-    return pickled
+        objects[f"{api} pool"] = cluster.pool("pool", ["a", 1])
+        objects[f"{api} large_quota"] = cluster.rate_limiter(api, rate=LARGE_QUOTA, window="day")
+    return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
 
 
 def write(path, chosen=None):
     chosen = chosen or (
-        samples() | samples_with_new_settings() | samples_of_quotas() | samples_of_pools()
+        samples() | samples_with_new_settings() | samples_of_quotas() | samples_since_0_11()
     )
     encoded = {name: base64.b16encode(data).decode() for name, data in chosen.items()}
     Path(path).write_bytes(lzma.compress(json.dumps(encoded).encode()))
@@ -138,6 +144,8 @@ def request(kind, thing):
         return thing.set("key", 1)
     if kind in QUOTAS:
         return thing.acquire_nowait()
+    if kind == "large_quota":
+        return thing.acquire_nowait(LARGE_QUOTA)
     return thing.describe()
 
 
@@ -159,6 +167,16 @@ def use(path, url):
                 allowance = pickle.loads(data)
                 assert (allowance.count, allowance.remaining) == (2, 3)
                 keeps_the_server.rate_limiter("limiter", rate=5).refund(allowance, 1)
+            elif name == "result pool_description":
+                described = pickle.loads(data)
+                assert (described.holders["a"].label, described.free) == ("job", (1,))
+            elif name == "error no_result":
+                error = pickle.loads(data)
+                assert (type(error), error.cause, error.reason) == (
+                    folkmoot.NoResult,
+                    "dead",
+                    "why",
+                )
             elif api == "sync":
                 assert request(kind, load(data, url)), name
             else:
