@@ -11,6 +11,7 @@ ef5a9e7b                 MANIFEST 2
 0.8.0                    MANIFEST 3 at feature level 7, with `outcomes` and the past in `rescue`
 0.9.0 to 0.9.3           MANIFEST 3 at feature level 8
 0.10.0                   MANIFEST 3 at feature level 9
+0.11.0                   MANIFEST 3 at feature level 10
 """
 
 import json
