@@ -6,8 +6,15 @@ from unittest import mock
 import pytest
 
 import folkmoot
+from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import local_cluster
-from tests.releases.old_processes import anyio_backend, old_environment
+from tests.releases.old_processes import (
+    anyio_backend,
+    old_environment,
+    restart,
+    transfer,
+    wait_caught_up,
+)
 from tests.releases.released import LATEST
 
 __all__ = ["anyio_backend", "old_environment"]  # fixtures
@@ -46,3 +53,27 @@ async def test_an_old_server_refuses_a_job_with_a_result(old_environment):
             with pytest.raises(folkmoot.BadCommand, match="upgrade every server"):
                 await cluster.queue("q").put("job", keep_result=60)
             assert (await cluster.queue("q").status()).ready == 0
+
+
+async def test_an_old_server_refuses_a_large_quota(old_environment):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url) as cluster:
+            with pytest.raises(folkmoot.BadCommand, match="upgrade every server"):
+                await cluster.rate_limiter("bytes", rate=2**40, window="day").acquire_nowait()
+
+
+async def test_the_upgrade_is_not_finished_while_an_old_member_leads(old_environment):
+    with local_cluster(nodes=2, port=0) as servers:
+        old, new = servers.servers
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        await restart(new)
+        await wait_caught_up(servers)
+        await transfer(servers, old.member.node_id)
+        upgrade = (await look(servers.addresses, timeout_s=30)).upgrade
+        assert not upgrade["finished"]
+        assert f"member {old.member.node_id} " in upgrade["obstacle"]

@@ -329,9 +329,13 @@ class ClusterView:
 
     @property
     def upgrade(self) -> UpgradeStatus | None:
-        """The best-informed report on the upgrade; None if no server has answered."""
+        """The best-informed report on the upgrade; None if no server has answered.
+
+        A leader of an older release knows no higher level, so it reports the upgrade as finished.
+        """
         answers = [self.best, *(one.reported for one in self.members)]
-        return next((one["upgrade"] for one in answers if one["upgrade"]["oldest_release"]), None)
+        reports = [one["upgrade"] for one in answers if one["upgrade"]["oldest_release"]]
+        return max(reports, key=lambda one: (one["level"], not one["finished"]), default=None)
 
     @property
     def upgrade_in_words(self) -> str:
