@@ -57,7 +57,10 @@ class LocalUsers:
             return ""
         rule = "this port authenticates nobody, so it admits only its own user and root"
         if user is None:
-            return f"{rule}, and it cannot identify yours: use TLS, or start it with --insecure"
+            return (
+                f"{rule}, and it cannot identify this client's user. That is normal if the client "
+                "has already closed the connection. Otherwise use TLS, or start it with --insecure"
+            )
         return f"{rule}: to admit user {user}, start it with --allow-user {user}"
 
 

@@ -239,6 +239,7 @@ def test_a_client_is_admitted_until_it_closes_its_socket(hosts):
         assert users.refusal(accepted) == ""
         client.close()
         assert "cannot identify" in users.refusal(accepted)
+        assert "normal if the client has already closed" in users.refusal(accepted)
 
 
 @on_linux
