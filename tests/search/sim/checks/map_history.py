@@ -16,6 +16,8 @@ from tests.search.sim.checks import Checker, Step
 from tests.search.sim.map_history import NAME
 
 Change = tuple[int, str, Any]
+_CONFIGURING = "folkmoot_configure", "folkmoot_reset_settings"
+"""After these commands, a batch may have dropped changes under limits that no longer apply."""
 
 
 class _Before(NamedTuple):
@@ -65,7 +67,7 @@ class ReplaysAreWhole(Checker):
         whole = replay(state, resource.id, self.since)
         if whole is None:
             config = machine.folkmoot_config()
-            was_configured = any(one.operation[1] == "folkmoot_configure" for one in step.done)
+            was_configured = any(one.operation[1] in _CONFIGURING for one in step.done)
             has_room = config["history_bytes"] == BYTES_DEFAULT and not was_configured
             if has_room and len(self.changes) <= config["history"]:
                 self.fail(f"{len(self.changes)} changes are not retained under {config}")
