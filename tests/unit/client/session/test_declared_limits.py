@@ -69,10 +69,12 @@ async def test_a_stored_limit_does_not_undo_the_later_one_of_another_client():
         assert await takes(counter(client), 7)
 
 
-async def test_a_stored_limit_is_lent_again_in_a_new_session():
+async def test_a_stored_limit_is_lent_again_after_an_idle_resource_was_removed():
     async with world() as (client, node, _):
-        capped = bounded(client, high=3)
-        await capped.command("set", 0)
-        node.end_session(capped.session_id, "closed")
+        declaring = client.resource("s", "semaphore", config={"permits": 2})
+        await declaring.command("acquire", 1, 0)
+        node.end_session(declaring.session_id, "closed")
         await anyio.sleep(1)
-        assert not await takes(counter(client), 4)
+        plain = client.resource("s", "semaphore")
+        tokens = [await plain.command("acquire", request, 0) for request in (2, 3, 4)]
+        assert [bool(token) for token in tokens] == [True, True, False]

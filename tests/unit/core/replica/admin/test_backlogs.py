@@ -77,11 +77,12 @@ def test_the_next_report_examines_the_topics_that_one_had_no_room_for(world, mon
     assert [len(listed(world)), len(listed(world))] == [2, 3]
 
 
-def test_metrics_count_a_full_backlog_without_naming_it(world):
+@pytest.mark.parametrize("request_name", ["metrics", "report"])
+def test_metrics_and_bug_reports_count_a_full_backlog_without_naming_it(world, request_name):
     fall_behind(world, "orders", FULL)
-    metrics = world[1].replica.report.metrics(world.now)
-    assert metrics["backlogs_full"] == 1
-    assert "orders" not in str(metrics)
+    answer = getattr(world[1].replica.report, request_name)(world.now)
+    assert answer["backlogs_full"] == 1
+    assert "orders" not in str(answer)
 
 
 def test_a_custom_type_named_topic_has_no_backlog():
