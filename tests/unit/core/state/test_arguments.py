@@ -102,3 +102,35 @@ def test_random_arguments_break_nothing_and_survive_restarts(kind, seed):
             logs[1].restart()
     assert not logs[0].faults
     assert logs[0].mux.digest() == logs[1].mux.digest()
+
+
+def test_a_lower_retention_is_ignored_with_a_note():
+    log = at_level(new_log(), 9)
+    client = log.client()
+    client.do(named("t", "topic", count=5), "publish", b"")
+    resource, _, note = client.do(named("t", "topic", count=2), "publish", b"")
+    assert note == "topic 't' exists: count is 5, not 2"
+    assert log.query(resource, "folkmoot_get_settings")["count"] == 5
+
+
+def test_a_size_that_would_drop_the_messages_of_a_cursor_is_declined_with_a_note():
+    log = at_level(new_log(), 10)
+    client = log.client()
+    resource, *_ = client.do(named("t", "topic"), "consume", "mailer", 1)
+    before = log.query(resource, "folkmoot_get_settings")
+    *_, note = client.do(named("t", "topic", bytes=1 << 30), "publish", b"")
+    assert note == f"topic 't' exists: bytes is not set, not {1 << 30}"
+    assert log.query(resource, "folkmoot_get_settings") == before
+
+
+@pytest.mark.parametrize(("own", "dead"), [({"attempts": 1}, 1), ({}, 0)])
+def test_a_waiter_that_uses_the_id_of_a_queue_keeps_only_attempts_of_its_own(own, dead):
+    log = at_level(new_log(), 10)
+    worker, producer = log.client(), log.client()
+    producer.do(named("q", "queue", 4, attempts=1), "take", 1, False)
+    queue, *_ = worker.do(named("q", "queue", 4, **own), "take", 1, False)
+    worker.do(queue, "take", 2, True)
+    producer.do(named("q", "queue", 4, attempts=9), "put", b"")
+    ((*_, (_, token, *_)),) = worker.events()
+    assert worker.do(queue, "nack", token) is None
+    assert log.mux.directory.named("q").machine.figures(log.time)["dead"] == dead

@@ -133,3 +133,11 @@ def test_a_watch_ends_with_its_resource(log, command):
     group = log.mux.directory.named("g").id
     member.do(0, command, [group] if command == "close" else group)
     assert log.mux.next_expiry() is None
+
+
+def test_silence_is_reported_only_for_sessions_that_outlast_it(log):
+    holder, ordinary = process(log), log.client()
+    log.tick(300)
+    assert log.query(0, "folkmoot_silence", [holder.id, ordinary.id, 999]) == [300, 0, 0]
+    holder.keep_alive()
+    assert log.query(0, "folkmoot_silence", [holder.id]) == [0]

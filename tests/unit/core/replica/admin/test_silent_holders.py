@@ -46,3 +46,15 @@ def test_a_restart_gives_a_holder_its_whole_timeout(world):
     assert silent_names(world) == []
     world.run(1)
     assert silent_names(world) == ["shop"]
+
+
+def test_a_process_holder_is_described_before_it_falls_silent(world):
+    holder = world[1].replica.session_requests.process_holder(world.now, world.session)
+    assert (holder["name"], holder["is_silent"]) == ("shop", False)
+    assert holder["items"] == [("holds", "scratch", "wages")]
+
+
+def test_a_silent_process_that_holds_nothing_is_not_listed(world):
+    world.propose(encode_open(b"other", 1000, "idle", witness=1))
+    world.run(1.1)
+    assert silent_names(world) == ["shop"]
