@@ -13,6 +13,7 @@ from folkmoot.client.session.loan import (
     SessionLoan,
     is_idle,
 )
+from folkmoot.client.session.loan_transactions import LentTransaction
 from folkmoot.client.session.pipeline import Command
 from folkmoot.client.session.queries import AdminRequest, Query
 from folkmoot.core.protocol.client_frames import PARTS_MIN, FrameType, encode
@@ -310,3 +311,49 @@ def test_lent_commands_postpone_the_keep_alive_unless_their_results_are_large(re
 
 def test_a_command_by_id_reports_its_resource():
     assert lend_command(*prepare("counter", True, 0)).resource_id == 9
+
+
+def lent_transaction(client, *commands):
+    loan = SessionLoan(client.core)
+    return loan, LentTransaction(loan, loan.start, commands)
+
+
+def test_a_lent_transaction_gives_each_command_its_result_and_index():
+    client, target = prepare("counter", True, 0)
+    loan, request = lent_transaction(client, *(Command(target, "add", (n,)) for n in (1, 2)))
+    ((_, (_, first, _, _, operations)),) = decode_sent(request.frame)
+    assert operations == [[0, "together", [2]], [9, "add", [1]], [9, "add", [2]]]
+    assert request.accept(encode(FrameType.RESULTS, first, INDEX, [None, 1, 3], None))
+    assert [(one.value, one.index) for one in request.members] == [(1, INDEX - 1), (3, INDEX)]
+    commit(loan, request)
+    assert client.do(target).sequence == first + 3
+
+
+@pytest.mark.parametrize(
+    ("values", "errors"),
+    [([None, None], [[1, "condition_failed", "no", None]]), ([None, 3], None)],
+    ids=["rejected", "no resource ID"],
+)
+def test_any_other_reply_to_a_transaction_is_left_to_the_event_loop(values, errors):
+    client, target = prepare("counter", False, 0)
+    _, request = lent_transaction(client, Command(target, "add", (1,)))
+    ((_, (_, first, *_)),) = decode_sent(request.frame)
+    assert not request.accept(encode(FrameType.RESULTS, first, INDEX, values, errors))
+
+
+def test_a_transaction_that_is_too_long_for_a_loan_needs_the_event_loop():
+    client, target = prepare("counter", True, 0)
+    loan = SessionLoan(client.core)
+    loan.operations_max = 3
+    commands = [Command(target, "add", (1,)) for _ in range(3)]
+    LentTransaction(loan, loan.start, commands[:2])
+    with pytest.raises(NeedsLoop):
+        LentTransaction(loan, loan.start, commands)
+
+
+def test_a_transaction_with_new_arguments_needs_the_event_loop():
+    client, target = prepare("counter", True, 0)
+    command = Command(target, "add", (1,))
+    command.arguments = {"high": 3}
+    with pytest.raises(NeedsLoop):
+        lent_transaction(client, command)
