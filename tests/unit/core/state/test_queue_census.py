@@ -51,8 +51,8 @@ def test_every_kind_of_change_is_counted(log, seed):
             case 7:
                 client.close()
                 client = log.client()
-            case 8 if random.random() < 0.3:
-                client.do(0, "delete", name)
+            case 8 if random.random() < 0.3 and found:
+                client.do(0, "delete", found.id)
             case 9 if freeze is None:
                 freeze = log.mux.freeze()
             case 9:
@@ -82,3 +82,12 @@ def test_a_custom_type_named_queue_is_not_counted():
     log.client().open("q", "queue")
     assert log.mux.queues.refresh(10, 0) == 1
     assert not any(log.mux.queues.totals().values())
+
+
+def test_a_queue_is_flagged_while_it_is_paused(log):
+    client, census = log.client(), log.mux.queues
+    client.do(named("q", "queue"), "put", b"")
+    for is_paused, flagged in (True, ["q"]), (False, []):
+        client.do(named("q", "queue"), "folkmoot_pause", is_paused)
+        census.refresh(10, 0)
+        assert list(census.flagged["paused_queues"]) == flagged
