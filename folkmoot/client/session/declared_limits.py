@@ -42,12 +42,15 @@ class DeclaredLimits:
             self.by_handle[ref(handle, self.by_handle.pop)] = limits
 
     def added_to(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return a handle's arguments, with the newest unstored value of each that it omits."""
+        """Return a handle's arguments, with the newest value of each that it omits, if unstored."""
+        decided = {*arguments}
         for limits in reversed([*self.by_handle.values()]):
-            if self._is_one_limit and arguments:
+            if self._is_one_limit and decided:
                 break
-            if not self._stored.issuperset(limits.items()):
-                arguments = {**limits, **arguments}
+            newest = {name: one for name, one in limits.items() if name not in decided}
+            if not self._stored.issuperset(newest.items()):
+                arguments = {**newest, **arguments}
+            decided.update(newest)
         return arguments
 
     def storing(

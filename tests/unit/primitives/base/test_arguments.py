@@ -341,6 +341,22 @@ async def test_a_proxy_borrows_only_the_arguments_that_it_omits(cluster):
     assert await stock.get() == -1
 
 
+async def test_a_write_does_not_bring_back_an_older_declared_limit(cluster):
+    _counters = cluster.counter("c", bounds=(0, 3)), cluster.counter("c", bounds=(None, 100))
+    assert [await cluster.counter("c").add(10) for _ in range(2)] == [10, 20]
+    assert await cluster.counter("c").add(-30) == -10
+
+    _queues = cluster.queue("q", size=9, attempts=4), cluster.queue("q", size=5)
+    for _ in range(2):
+        await cluster.queue("q").put(1)
+        assert await cluster.queue("q").settings() == {"size": 5, "attempts": 4}
+
+    _semaphores = cluster.semaphore("s", permits=8), cluster.semaphore("s", permits=1)
+    async with cluster.semaphore("s").hold():
+        with pytest.raises(folkmoot.WouldBlock):
+            await cluster.semaphore("s").acquire_nowait()
+
+
 async def test_a_dropped_proxy_lends_no_limit(cluster):
     plain = cluster.counter("c")
     cluster.counter("c", bounds=(0, None))
