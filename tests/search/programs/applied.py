@@ -12,9 +12,12 @@ from tests.search.programs.world import LOSSES
 WITHOUT_LASTING_EFFECT = {
     *(f"{kind}.acquire" for kind in ("lock", "semaphore", "read_write_lock")),
     *("semaphore.drain", "election.campaign", "queue.take", "schedule.fire"),
-    *("latch.wait", "counter.wait_for"),
+    *("latch.wait", "counter.wait_for", "schedule.folkmoot_enrol"),
 }
-"""A session's requests, which either their withdrawal or the end of the session removes."""
+"""A session's requests, which either their withdrawal or the end of the session removes.
+
+An enrolment also leaves the schedule's timing on record, but starts no run and is safe to repeat.
+"""
 _IGNORED = {"together", "inspect_lease", "subscribe"}
 
 

@@ -197,6 +197,7 @@ class Program(blocking_calls.Calls):
         self.mutex = cluster.mutex(self.prefix + "lock")
         self.open_resources()
         self.numbers = itertools.count(1)
+        self.modified: set[int] = set()
         self.counts: Counter[str] = Counter()
         self.problems: list[str] = []
         self.acknowledged: list[str] = []

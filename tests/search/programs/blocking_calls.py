@@ -110,8 +110,9 @@ class Calls:
             return [*(numbers or ())[-3:], number]
 
         self.lists.modify("modified", append)
-        # Only the write of an interrupted call can still be on its way.
-        is_disturbed = len(seen) > 1 and self.plan.threads and self.plan.faults
+        self.modified.add(number)
+        # Only the write of an interrupted call can be applied after this call's first read.
+        is_disturbed = len(seen) > 1 and self.plan.faults and seen[-1][-1] not in self.modified
         self.demand(len(seen) == 1 or is_disturbed, f"a function ran for each of {seen}")
 
     def transaction(self: Any) -> None:

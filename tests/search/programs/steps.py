@@ -7,6 +7,7 @@ once, at the end. `tidy` removes after each round what a session is meant to own
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -26,6 +27,8 @@ from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES
 from tests.search.programs.world import LOSSES, WHOLE, Turn
 
 CATCH_UP_S = 15.0
+BACKLOG_MAX = 2000
+"""More changes than any program leaves unread."""
 Function = Callable[[Turn], Awaitable[None]]
 
 
@@ -572,7 +575,12 @@ async def read_until(
             await turn.work()
         patience_s = min(2 * patience_s + 0.001, 0.5) if scope.cancelled_caught else turn.moment()
     with anyio.move_on_after(CATCH_UP_S) as scope:
-        while not await is_level():
+        for taken in itertools.count():
+            asked_at = anyio.current_time()
+            if await is_level():
+                break
+            if taken < BACKLOG_MAX:  # the comparison's round trip is not the reader's delay
+                scope.deadline += anyio.current_time() - asked_at
             with anyio.move_on_after(0.5):
                 await take_one()
     turn.demand(not scope.cancelled_caught, problem)
