@@ -130,9 +130,13 @@ def campaign_in_task(
     """Prepare a campaign whose function runs in the event loop. See `NewCampaign`."""
     candidacy = Candidacy[Term[str]](election)
     lead = _awaiting(function and partial(function, shard))
-    return candidacy, partial(
-        candidacy.run, election._nominate(value, 0, None), lead, _awaiting(None)
-    )
+
+    async def run() -> None:
+        # `Sharding.stop` ends it. A cancelled task group would interrupt the function's cleanup.
+        with anyio.CancelScope(shield=True):
+            await candidacy.run(election._nominate(value, 0, None), lead, _awaiting(None))
+
+    return candidacy, run
 
 
 class Sharding(Loop):

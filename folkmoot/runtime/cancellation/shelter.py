@@ -47,11 +47,11 @@ class ProtectedTasks:
     """The tasks of one cluster or node. `stop` must make the main task end, and must not block."""
 
     def __init__(self, stop: Callable[[], object]) -> None:
-        self._stop = stop
+        self._stop_owner = stop
         self._tasks: set[asyncio.Task[Any]] = set()
         self._cleaning_up: set[asyncio.Task[Any]] = set()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_cancelled = self._has_ended = False
+        self._is_cancelled = self._has_stopped = self._has_ended = False
 
     def add(self, task: object, *, is_main: bool = False) -> None:
         """Protect a task until it or the main task ends."""
@@ -62,6 +62,15 @@ class ProtectedTasks:
                 task.add_done_callback(self._remove)
             if is_main:
                 task.add_done_callback(self._end)
+
+    def awaits(self, task: object) -> bool:
+        """Return whether a task was cancelled along with all others, and still has cleanup time."""
+        is_waiting = self._is_cancelled and not (self._has_stopped or self._has_ended)
+        return is_waiting and is_asyncio_task(task) and task.cancelling() > 0
+
+    def _stop(self) -> None:
+        self._has_stopped = True
+        self._stop_owner()
 
     def _remove(self, task: asyncio.Task[Any]) -> None:
         if task in self._tasks:

@@ -111,6 +111,37 @@ def test_cleanup_after_all_tasks_are_cancelled(how, grant, holder):
     assert worker.has_saved
 
 
+@pytest.mark.parametrize("is_caught", [False, True])
+@pytest.mark.parametrize("form", ["campaign", "shard"])
+def test_a_background_leader_is_cancelled_once_when_the_program_ends(form, is_caught, caplog):
+    began, saved = asyncio.Event(), []
+
+    async def hold(cluster):
+        async def lead(*arguments):
+            began.set()
+            with suppress(*[asyncio.CancelledError] * is_caught):
+                try:
+                    await anyio.sleep_forever()
+                finally:
+                    await asyncio.sleep(0.01)
+                    saved.append(await cluster.map("saved").set("last", 1, fence=arguments[-1]))
+
+        if form == "campaign":
+            async with cluster.election("e").campaign(on_elected=lead):
+                await anyio.sleep_forever()
+        async with cluster.group("g").join(None) as me, me.own(["s"], lead):
+            await anyio.sleep_forever()
+
+    async def main():
+        holder = asyncio.create_task(hold(await folkmoot.open("memory://").start()))
+        await began.wait()
+        return holder, time.monotonic()
+
+    holder, ended_at = asyncio.run(main())
+    assert (len(saved), holder.cancelled(), caplog.messages) == (1, True, [])
+    assert time.monotonic() - ended_at < shelter.CLEANUP_TIMEOUT_S / 2  # no timeout has ended it
+
+
 @pytest.mark.slow
 def test_cleanup_with_a_shared_directory_and_an_embedded_one(tmp_path):
     for url in f"shared://{tmp_path}/data", tmp_path / "data":
