@@ -144,9 +144,12 @@ class Calls:
         self.put_job(2 * HOLD_S)
 
     def job(self: Any) -> None:
+        client = self.cluster.session().cluster.client
         with self.jobs.take() as task:
+            session = client.session_id
             self.demand(task.id not in self.done, f"job {task.id} came again")
-        self.done.append(task.id)
+        if client.session_id == session != 0:  # a lost session can lose the acknowledgement too
+            self.done.append(task.id)
 
     awaited_job = job
 
