@@ -331,3 +331,14 @@ def test_transactions_are_whole_under_faults(seed, monkeypatch):
             await worker
 
     simulate(main, seed=seed)
+
+
+async def test_a_view_of_a_service_loads_no_instance_of_a_service_below_it():
+    async with folkmoot.open("memory://") as cluster:
+        registry = cluster.registry("services")
+        async with (
+            registry.register("api", "here"),
+            registry.register("api/v2", "there"),
+            registry.cached("api") as view,
+        ):
+            assert [one.address for one in view.values()] == ["here"]
