@@ -161,22 +161,30 @@ def test_reader_that_is_polled_faster_than_a_round_trip_recovers(kind):
     run(program)
 
 
-async def most_calls_in_a_step(awaitable, name="decode_among"):
-    """Return how often a function is called, in all and in the busiest turn of the loop."""
-    task, calls = asyncio.ensure_future(awaitable), [0]
+def values_decoded(frame):
+    return frame.f_code.co_name == "decode_among"
+
+
+def keys_copied(frame):
+    return len(frame.f_locals["rows"]) if frame.f_code.co_name == "add_data" else 0
+
+
+async def most_work_in_a_step(awaitable, work=values_decoded):
+    """Add up the `work` of each call, in all and in the busiest turn of the loop."""
+    task, steps = asyncio.ensure_future(awaitable), [0]
 
     def count(frame, event, argument):
         if frame.f_code.co_name == "_run_once":
-            calls.append(0)
-        elif event == "call" and frame.f_code.co_name == name:
-            calls[-1] += 1
+            steps.append(0)
+        elif event == "call":
+            steps[-1] += work(frame)
 
     sys.setprofile(count)
     try:
         await task
     finally:
         sys.setprofile(None)
-    return sum(calls), max(calls)
+    return sum(steps), max(steps)
 
 
 async def initial_state(settings):
@@ -189,17 +197,17 @@ async def load_view(settings):
 
 
 @pytest.mark.parametrize(
-    ("load", "per_key"),
+    ("load", "work"),
     [
-        (initial_state, "decode_among"),
-        (folkmoot.Map.items, "decode_among"),
-        (load_view, "__contains__"),
+        (initial_state, values_decoded),
+        (folkmoot.Map.items, values_decoded),
+        (load_view, keys_copied),
     ],
 )
-def test_loading_a_large_map_yields_to_the_event_loop(load, per_key):
+def test_loading_a_large_map_yields_to_the_event_loop(load, work):
     async def program(a, b):
         await fill(b.map("m"), 5000)
-        total, most = await most_calls_in_a_step(load(a.map("m")), per_key)
+        total, most = await most_work_in_a_step(load(a.map("m")), work)
         assert total >= 5000
         assert most < 1100
 
@@ -213,7 +221,7 @@ def test_reading_a_backlog_yields_to_the_event_loop():
             await publish(b.topic("t"), range(2000))
             await anyio.sleep(1)
             for reader in (changes, messages):
-                total, most = await most_calls_in_a_step(read(reader, 2000))
+                total, most = await most_work_in_a_step(read(reader, 2000))
                 assert total == 2000
                 assert most <= 1024
 
