@@ -283,6 +283,24 @@ async def test_set_many_makes_one_call_for_each_plain_value(value):
         assert await table.get("999") == value
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_free_slot_costs_no_more_in_a_large_pool(is_nested):
+    async def lines_for_a_slot(size):
+        pool = cluster.pool(f"pool-{size}", range(size))
+
+        async def hold():
+            async with pool.hold():
+                pass
+
+        return await executed_lines(hold)
+
+    async with (
+        folkmoot.open("memory://") as cluster,
+        cluster.lock("outer").hold() if is_nested else contextlib.nullcontext(),
+    ):
+        assert await lines_for_a_slot(10_000) < 1.5 * await lines_for_a_slot(500)
+
+
 async def test_a_new_proxy_builds_no_codecs():
     async with folkmoot.open("memory://") as cluster:
         kept = cluster.map("m")

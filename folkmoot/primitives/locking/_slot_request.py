@@ -11,8 +11,10 @@ Nobody waits for a slot during a turn, so a request never delays one that shares
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
+from random import Random
 from typing import Any
 
 import attrs
@@ -51,6 +53,18 @@ LIST_ORDER_SLOTS = 64
 """The size up to which a pool is searched in the order of its list. A larger one is searched at
 random, which finds a free slot in a few attempts unless nearly all are held.
 """
+
+
+def search_order(size: int, random: Random) -> Iterator[int]:
+    """Yield each position in a list of slots once. Each costs the same, whatever the size."""
+    if size <= LIST_ORDER_SLOTS:
+        yield from range(size)
+        return
+    moved: dict[int, int] = {}  # a Fisher-Yates shuffle that stores only what it has swapped
+    for last in reversed(range(size)):
+        chosen = random.randint(0, last)
+        yield moved.get(chosen, chosen)
+        moved[chosen] = moved.get(last, last)
 
 
 class PoolLock(Lock):
@@ -96,7 +110,8 @@ class SlotRequest:
     timeout: Duration | None
     ttl_ms: int
     label: str
-    _waits: dict[Slot, Acquisition] = attrs.field(init=False, factory=dict)
+    _waits: dict[int, Acquisition] = attrs.field(init=False, factory=dict)
+    """The claims, by their slot's position in `slots`."""
     _withdrawal: Call[Any] | None = attrs.field(init=False, default=None)
     """The last withdrawal. The cluster applies the earlier ones before it."""
 
@@ -153,25 +168,22 @@ class SlotRequest:
         return await self._finish(), turn.token
 
     async def _join_queues(self, turn: Grant, granted: _Granted) -> None:
-        slots = list(self.slots)
-        if len(slots) > LIST_ORDER_SLOTS:
-            claim_of(turn).client.random.shuffle(slots)
-        size = self.count
-        while slots and not granted.done:
-            batch, slots, size = slots[:size], slots[size:], 4 * size
-            for wait in [self._join_queue(slot, turn, granted) for slot in batch]:
+        order, size = search_order(len(self.slots), claim_of(turn).client.random), self.count
+        while not granted.done and (batch := list(islice(order, size))):
+            size *= 4
+            for wait in [self._join_queue(position, turn, granted) for position in batch]:
                 assert wait.claim.call is not None, f"{wait.claim.title} was not requested"
                 try:
                     wait.answered(await wait.claim.call.wait(NO_TIMEOUT))
                 except UNANSWERED as error:
                     raise await wait.why_not(error) from error
 
-    def _join_queue(self, slot: Slot, turn: Grant, granted: _Granted) -> Acquisition:
-        claim = self.lock_of(slot)._new_claim()  # noqa: SLF001 - of the same kit
+    def _join_queue(self, position: int, turn: Grant, granted: _Granted) -> Acquisition:
+        claim = self.lock_of(self.slots[position])._new_claim()  # noqa: SLF001 - of the same kit
         claim.decided = granted
         wait = Acquisition(claim, None)
         wait.begin()
-        self._waits[slot] = wait
+        self._waits[position] = wait
         args = claim.key, None, 0, self.label
         wait.sent(claim.resource.send(LockMachine.acquire, *args, fence=turn.fence))
         return wait
@@ -180,11 +192,11 @@ class SlotRequest:
         """Keep `count` slots if that many are granted, and withdraw all other claims."""
         if granted.done:
             await granted.wait()  # raises the error of a claim, if any
-        found = [one for one in self.slots if one in self._waits and self._waits[one].claim.token]
+        found = sorted(position for position, wait in self._waits.items() if wait.claim.token)
         self._keep(found[: self.count] if len(found) >= self.count else [])
 
-    def _keep(self, slots: Sequence[Slot]) -> None:
-        kept = {slot: self._waits.pop(slot) for slot in slots}
+    def _keep(self, positions: Sequence[int]) -> None:
+        kept = {position: self._waits.pop(position) for position in positions}
         for wait in self._waits.values():
             wait.claim.loss()  # as for the turn
             wait.give_up()
@@ -198,7 +210,7 @@ class SlotRequest:
                 await self._withdrawal.waiter.wait()
         if not self._waits:
             raise self._timeout_error()
-        claims = {slot: wait.claim for slot, wait in self._waits.items()}
+        claims = {self.slots[position]: wait.claim for position, wait in self._waits.items()}
         await self._start_ttl(list(claims.values()))
         for claim in claims.values():
             claim.check()

@@ -163,12 +163,13 @@ class Pool(Proxy, Generic[V]):
     The pool consists of the lock `NAME/turn`, and a lock `NAME/slots/SLOT` for each slot.
     """
 
-    def __init__(self, turns: ResourceHandle, slots: tuple[V, ...]) -> None:
+    def __init__(self, turns: ResourceHandle, slots: Mapping[str, V]) -> None:
         super().__init__(turns)
         self._turns = PoolLock(turns)
-        self._slots: tuple[Any, ...] = slots
+        self._slots: tuple[Any, ...] = tuple(slots.values())
+        self._by_name = slots
         self._locks: dict[object, PoolLock] = {}
-        longest = max(map(slot_name, slots), key=lambda text: len(text.encode()))
+        longest = max(slots, key=lambda text: len(text.encode()))
         check_name(self._name_of(longest), self._client.limits.name_bytes_max)
 
     @property
@@ -263,14 +264,14 @@ class Pool(Proxy, Generic[V]):
         count, most = integer(count, "count", 1), min(len(self._slots), GRANTS_MAX)
         if count > most:
             raise LimitExceeded(f"{self!r}.hold({count}): request at most {most} slots")
-        claims = [one for one in self._client.enclosing_grants() if isinstance(one, Claim)]
-        around = {claim.resource.name for claim in claims}
-        enclosing = [one for one in self._slots if around and self._name_of(one) in around]
+        enclosing = self._enclosing_slots()
         request = SlotRequest(
             title=f"the pool {self.name!r}",
             turns=self._turns,
             lock_of=self._lock_of,
-            slots=[one for one in self._slots if one not in enclosing],
+            slots=[one for one in self._slots if one not in enclosing]
+            if enclosing
+            else self._slots,
             enclosing=enclosing,
             count=count,
             timeout=timeout,
@@ -282,6 +283,13 @@ class Pool(Proxy, Generic[V]):
         except PermissionDenied as error:
             raise self._for_whole_pool(error) from None
         return SlotGrant(cast("Mapping[V, Claim]", granted), token)
+
+    def _enclosing_slots(self) -> list[Any]:
+        """Return the listed slots that the blocks around the caller hold."""
+        claims = [one for one in self._client.enclosing_grants() if isinstance(one, Claim)]
+        locks, prefix = sorted({claim.resource.name for claim in claims}), self._name_of("")
+        names = [name.removeprefix(prefix) for name in locks if name.startswith(prefix)]
+        return [self._by_name[name] for name in names if name in self._by_name]
 
     def _for_whole_pool(self, error: Exception) -> Exception:
         """Make the remedy for a missing right name the pool, which covers all of its locks."""
@@ -300,8 +308,8 @@ class Pool(Proxy, Generic[V]):
         return f"{self.name}/slots/{slot_name(slot)}"
 
 
-def checked_slots(name: str, slots: Iterable[V]) -> tuple[V, ...]:
-    """Return the `slots` argument of `Cluster.pool` as a tuple, or raise if it is invalid."""
+def checked_slots(name: str, slots: Iterable[V]) -> dict[str, V]:
+    """Return the `slots` argument of `Cluster.pool` by name, or raise if it is invalid."""
     given: object = slots  # callers may pass anything, despite the annotation
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
         raise UsageError(
@@ -312,14 +320,14 @@ def checked_slots(name: str, slots: Iterable[V]) -> tuple[V, ...]:
         raise UsageError(f"pool({name!r}) has no slots: pass at least one")
     if len(found) > SLOTS_MAX:
         raise LimitExceeded(f"pool({name!r}) has more than {SLOTS_MAX} slots: pass fewer")
-    names = set()
+    by_name: dict[str, V] = {}
     for slot in found:
         if type(plain := plain_scalar(slot)) not in (str, int) or plain == "":
             raise UsageError(f"pool({name!r}): slot {slot!r} is not a non-empty string or integer")
-        if slot_name(slot) in names:
+        if (key := slot_name(slot)) in by_name:
             raise UsageError(f"pool({name!r}) lists slot {slot!r} twice: give each its own name")
-        names.add(slot_name(slot))
-    return found
+        by_name[key] = slot
+    return by_name
 
 
 def slot_name(slot: object) -> str:
