@@ -177,9 +177,11 @@ def _print(out: Output, rows: list[dict[str, str]]) -> None:
             out.line(about := row["about"])
         state = f"{row['state'].lower():8}"
         state = click.style(state, fg=_COLOURS[row["state"]]) if out.use_colour else state
-        out.line(f"  {state}  {row['topic']:16}  {printable(row['text'])}")
-        if row["advice"]:
-            out.line(f"{'':12}-> {printable(row['advice'])}")
+        # Names in these texts are already quoted, with their backslashes escaped.
+        text, advice = (printable(row[key], keep="\\") for key in ("text", "advice"))
+        out.line(f"  {state}  {row['topic']:16}  {text}")
+        if advice:
+            out.line(f"{'':12}-> {advice}")
     counts = Counter(row["state"] for row in rows)
     out.line("\n" + ", ".join(f"{counts[one]} {one.lower()}" for one in _COLOURS if counts[one]))
 
