@@ -82,7 +82,7 @@ class Client(SessionDriver[ResourceHandle]):
             if handle is created:
                 return handle
         if type_name in TYPES_WITH_ARGUMENTS and handle.machine is None:
-            return handle if config == handle.own_arguments else _with_arguments(handle, config)
+            return _with_arguments(handle, config) if config or handle.own_arguments else handle
         _reconcile(handle, type_version, config)
         return handle
 
@@ -149,9 +149,12 @@ def _with_arguments(handle: ResourceHandle, config: Mapping[str, Any]) -> Resour
 
     Retention belongs to the resource, so proxies that differ only in that share their handle.
     """
+    first, declared = handle.own_arguments, handle.target.declared
+    if config == first:
+        is_superseded = declared is not None and declared.is_superseded(handle)
+        return handle.with_arguments(config) if is_superseded else handle
     if config:
         handle.target.warn = warn_here()
-    first = handle.own_arguments
     if limits_in(config) != limits_in(first):
         return handle.with_arguments(config)
     lower = {name: one for name, one in config.items() if one < first.get(name, one)}

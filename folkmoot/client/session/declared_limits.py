@@ -37,9 +37,15 @@ class DeclaredLimits:
         """Lend a handle's limits for as long as it lives."""
         limits = {name: one for name, one in limits_in(arguments).items() if type(one) is int}
         if limits:
-            declared = [item for other in [*self.by_handle.values()] for item in other.items()]
-            self._stored.intersection_update(declared)
+            older = [*self.by_handle.values()]
+            self._stored.intersection_update([item for one in older for item in one.items()])
+            if older[-1:] != [limits]:  # a different limit may have been stored over this one
+                self._stored.difference_update(limits.items())
             self.by_handle[ref(handle, self.by_handle.pop)] = limits
+
+    def is_superseded(self, handle: object) -> bool:
+        """Return whether a handle has limits, and a newer handle has limits too."""
+        return ref(handle) in [*self.by_handle][:-1]
 
     def added_to(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return a handle's arguments, with the newest value of each that it omits, if unstored."""

@@ -3,6 +3,7 @@
 import pickle  # noqa: TID251 - of this test's own proxies
 import warnings
 from contextlib import suppress
+from functools import partial
 
 import anyio
 import pytest
@@ -355,6 +356,39 @@ async def test_a_write_does_not_bring_back_an_older_declared_limit(cluster):
     async with cluster.semaphore("s").hold():
         with pytest.raises(folkmoot.WouldBlock):
             await cluster.semaphore("s").acquire_nowait()
+
+
+@pytest.mark.parametrize("writers", [0, 1, 2])
+@pytest.mark.parametrize("is_plain_first", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "name", "values", "write"),
+    [
+        ("counter", "bounds", [(0, None), (None, 50)], lambda one: one.add()),
+        ("semaphore", "permits", [3, 5], lambda one: one.acquire()),
+        ("queue", "size", [3, 5], lambda one: one.put(1)),
+        ("queue", "attempts", [5, 1], lambda one: one.put(1)),
+    ],
+)
+async def test_a_limit_that_is_declared_again_is_the_newest(
+    cluster, kind, name, values, write, is_plain_first, writers
+):
+    proxy = partial(getattr(cluster, kind), "r")
+    _earlier = proxy() if is_plain_first else None
+    older = [proxy(**{name: value}) for value in values]
+    for one in older[:writers]:
+        await write(one)
+    newest = proxy(**{name: values[0]})
+    await write(proxy())
+    assert (await newest.settings())[name] == values[0]
+
+
+async def test_repeating_a_stored_limit_does_not_undo_that_of_another_client(pair):
+    plain, kept = pair[0].queue("q"), pair[0].queue("q", size=3)
+    await kept.put(1)
+    await pair[1].queue("q", size=5).put(2)
+    await pair[0].queue("q", size=3).settings()
+    await plain.put(3)
+    assert (await plain.settings())["size"] == 5
 
 
 async def test_a_dropped_proxy_lends_no_limit(cluster):
