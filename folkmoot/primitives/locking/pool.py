@@ -163,13 +163,13 @@ class Pool(Proxy, Generic[V]):
     The pool consists of the lock `NAME/turn`, and a lock `NAME/slots/SLOT` for each slot.
     """
 
-    def __init__(self, turns: ResourceHandle, slots: Mapping[str, V]) -> None:
+    def __init__(self, turns: ResourceHandle, slots: tuple[V, ...]) -> None:
         super().__init__(turns)
         self._turns = PoolLock(turns)
-        self._slots: tuple[Any, ...] = tuple(slots.values())
-        self._by_name = slots
+        self._slots: tuple[Any, ...] = slots
+        self._by_name = dict(zip(map(slot_name, slots), slots, strict=True))
         self._locks: dict[object, PoolLock] = {}
-        longest = max(slots, key=lambda text: len(text.encode()))
+        longest = max(self._by_name, key=lambda text: len(text.encode()))
         check_name(self._name_of(longest), self._client.limits.name_bytes_max)
 
     @property
@@ -308,8 +308,8 @@ class Pool(Proxy, Generic[V]):
         return f"{self.name}/slots/{slot_name(slot)}"
 
 
-def checked_slots(name: str, slots: Iterable[V]) -> dict[str, V]:
-    """Return the `slots` argument of `Cluster.pool` by name, or raise if it is invalid."""
+def checked_slots(name: str, slots: Iterable[V]) -> tuple[V, ...]:
+    """Return the `slots` argument of `Cluster.pool` as a tuple, or raise if it is invalid."""
     given: object = slots  # callers may pass anything, despite the annotation
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
         raise UsageError(
@@ -320,14 +320,14 @@ def checked_slots(name: str, slots: Iterable[V]) -> dict[str, V]:
         raise UsageError(f"pool({name!r}) has no slots: pass at least one")
     if len(found) > SLOTS_MAX:
         raise LimitExceeded(f"pool({name!r}) has more than {SLOTS_MAX} slots: pass fewer")
-    by_name: dict[str, V] = {}
+    names = set()
     for slot in found:
         if type(plain := plain_scalar(slot)) not in (str, int) or plain == "":
             raise UsageError(f"pool({name!r}): slot {slot!r} is not a non-empty string or integer")
-        if (key := slot_name(slot)) in by_name:
+        if (key := slot_name(slot)) in names:
             raise UsageError(f"pool({name!r}) lists slot {slot!r} twice: give each its own name")
-        by_name[key] = slot
-    return by_name
+        names.add(key)
+    return found
 
 
 def slot_name(slot: object) -> str:
