@@ -15,6 +15,7 @@ from collections.abc import Callable, Set
 from copy import deepcopy
 from dataclasses import is_dataclass
 from functools import cache, lru_cache
+from operator import attrgetter
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
@@ -23,6 +24,13 @@ import cattrs
 from folkmoot.primitives.values.typed_aliases import Aliases
 
 _CLASSES_CACHED = 256
+_TYPE_RULE_MODULES = (
+    "pydantic._internal._generate_schema",
+    "pydantic._internal._serializers",
+    "pydantic._internal._validators",
+    "pydantic.networks",
+)
+"""The modules of the functions with which pydantic converts types such as enums, paths and URLs."""
 
 
 def is_model(kind: object) -> bool:
@@ -60,8 +68,24 @@ def validated_items(model: Any) -> dict[str, object]:
 @lru_cache(maxsize=_CLASSES_CACHED)
 def has_validators(kind: Any) -> bool:
     """Return whether validating a model may run code other than pydantic's idempotent rules."""
-    schema = repr(dict(kind.__pydantic_core_schema__))
-    return any(mark in schema for mark in ("'function-", "'post_init'", "'custom_init': True"))
+    return _runs_other_code(dict(kind.__pydantic_core_schema__))
+
+
+def _runs_other_code(schema: object) -> bool:
+    if isinstance(schema, list | tuple):
+        return any(map(_runs_other_code, schema))
+    if not isinstance(schema, dict):
+        return False
+    function = schema.get("function")
+    if callable(function) and not _is_type_rule(function):
+        return True
+    has_hook = schema.get("post_init") or schema.get("custom_init")
+    return bool(has_hook) or _runs_other_code([*schema.values()])
+
+
+def _is_type_rule(function: object) -> bool:
+    is_enum_value = isinstance(function, attrgetter)  # for `use_enum_values`
+    return is_enum_value or getattr(function, "__module__", None) in _TYPE_RULE_MODULES
 
 
 def _placeholders(model: Any) -> list[str]:

@@ -91,7 +91,11 @@ def is_same(value, back):
     if isinstance(value, dict) and isinstance(back, dict):
         return value.keys() == back.keys() and all(is_same(value[key], back[key]) for key in value)
     if dataclasses.is_dataclass(value) or isinstance(value, pydantic.BaseModel):
-        return type(value) is type(back) and is_same(value.field, back.field)
+        # A model whose field was never validated comes back as its constructor would make it.
+        return type(value) is type(back) and (
+            is_same(value.field, back.field)
+            or is_same(type(value)(field=value.field).field, back.field)
+        )
     if isinstance(value, time) and isinstance(back, time):
         return value == back and (value.tzinfo is None) == (back.tzinfo is None)
     return value == back or (value != value and back != back)
@@ -191,6 +195,20 @@ def test_a_model_reads_back_as_its_validation_makes_it(seed, codec):
         valid = kind.model_validate({name: one[2] for name, one in fields.items()}, by_name=True)
         (back,) = round_trip(list[kind], codec, [value])
         assert dict(back) == dict(valid), (config, value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "other"),
+    [(Path, "a"), (Colour, "red"), (Sequence[int], [1]), (pydantic.HttpUrl, "https://a.example/")],
+)
+def test_the_type_of_another_field_does_not_refuse_an_assignment(kind, other):
+    class Person(pydantic.BaseModel, str_to_lower=True, use_enum_values=True):
+        function: kind
+        name: str = ""
+
+    person = Person(function=other)
+    person.name = "Ann"
+    assert round_trip(Person, "json", person) == Person(function=other, name="ann")
 
 
 @pytest.mark.parametrize("strict", [False, True])
