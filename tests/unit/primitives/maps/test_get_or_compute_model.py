@@ -1,13 +1,15 @@
 """Random overlapping calls of `get_or_compute()`, compared with a model of one key.
 
 The model reads a journal of what callers, functions and the deleting task did. Each acts at a time
-of its own, and the cluster takes no virtual time, so the journal's order is the cluster's order.
+of its own. The journal's order is the cluster's order, unless one acts while the cluster is still
+handling the previous action. The model cannot judge such a journal.
 """
 
 import math
 import random
 from collections import Counter
 from dataclasses import dataclass
+from itertools import pairwise
 
 import anyio
 import pytest
@@ -16,6 +18,23 @@ import folkmoot
 from tests.support.sampling import scaled
 
 CALLERS = 40
+ACTIONS = "called", "finished", "deleted", "cancelled", "timed out"
+REACTION_S = 0.0003
+"""The most virtual time that passes between an action and its last effect."""
+
+
+class Journal:
+    def __init__(self):
+        self.steps, self._action_times = [], []
+
+    def append(self, step):
+        self.steps.append(step)
+        if step[0] in ACTIONS:
+            self._action_times.append(anyio.current_time())
+
+    @property
+    def is_ambiguous(self):
+        return any(later - first < REACTION_S for first, later in pairwise(self._action_times))
 
 
 class FunctionFailed(Exception):
@@ -85,7 +104,7 @@ class Model:
         self.cases = Counter()
 
     def follow(self, step, caller, value):
-        if step in ("called", "finished", "deleted", "cancelled", "timed out"):
+        if step in ACTIONS:
             self.check_settled()
         getattr(self, step.replace(" ", "_"))(caller, value)
         self.cases[step] += 1
@@ -159,17 +178,21 @@ async def delete_now_and_then(cache, rng, journal):
 
 @pytest.mark.heavy
 async def test_overlapping_calls_follow_the_model(cluster):
-    cases = Counter()
-    for seed in range(scaled(10, 300)):
-        rng, journal, cache = random.Random(seed), [], cluster.map(f"cache {seed}")
+    cases, seeds = Counter(), scaled(10, 300)
+    for seed in range(seeds):
+        rng, journal, cache = random.Random(seed), Journal(), cluster.map(f"cache {seed}")
         async with anyio.create_task_group() as tasks:
             for number in range(CALLERS):
                 tasks.start_soon(Caller.draw(number, rng).call, cache, journal)
             tasks.start_soon(delete_now_and_then, cache, rng, journal)
+        if journal.is_ambiguous:
+            cases["ambiguous"] += 1
+            continue
         model = Model()
-        for step in journal:
+        for step in journal.steps:
             model.follow(*step)
         model.check_settled()
         assert not model.waiting, f"seed {seed}"
         cases += model.cases
     assert cases.keys() >= {"shared", "ran without storing", "raised", "cancelled", "timed out"}
+    assert cases["ambiguous"] <= seeds / 5
