@@ -64,6 +64,12 @@ from folkmoot.core.protocol.frame import encode_frame
 _TEST_READ_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
 
 
+def require_welcome(node_id: int, frame_type: FrameType) -> None:
+    """Refuse a frame from a server whose identity and limits have not been checked yet."""
+    if node_id == 0:
+        raise RemoteProtocolError(f"the server sent {frame_type.name} before WELCOME")
+
+
 class Carried(Protocol):
     """The part of `SessionClient` that the connector uses."""
 
@@ -245,6 +251,7 @@ class Connector:
             ):  # the election is over, so it can answer soon
                 self._begin_step(trial, now)
         elif frame_type == FrameType.READ_RESULTS and fields[0] == QUESTION and not fields[3]:
+            require_welcome(trial.node_id, FrameType.READ_RESULTS)
             self._move(trial, now)
         elif frame_type == FrameType.WELCOME:
             seen_id = self.addresses.cluster.seen_id

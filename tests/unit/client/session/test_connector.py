@@ -742,6 +742,28 @@ def test_a_second_welcome_ends_the_connection() -> None:
     assert client.disconnects == ["the server sent a second WELCOME"]
 
 
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [(FrameType.SESSION, (7, 5000, 10, 0)), (FrameType.SESSION_ENDED, (7, "expired", 15))],
+)
+def test_a_session_frame_before_welcome_ends_only_the_connection(kind, fields) -> None:
+    client = ready("a:1")
+    client.lose()
+    client.wait_for_attempt()
+    client.connected()
+    client.receive(kind, *fields)
+    assert client.disconnects == [f"the server sent {kind.name} before WELCOME"]
+    assert client.core.session.id == 7
+
+
+def test_a_trial_that_answers_before_welcome_does_not_get_the_session() -> None:
+    client = ready()
+    follow(client)
+    client.trial_serves()
+    assert client.disconnects == ["the server sent READ_RESULTS before WELCOME"]
+    assert (client.core.connector.address, client.core.bound) == ("a:1", True)
+
+
 def test_a_server_whose_limits_make_no_sense_is_left() -> None:
     client = Driver()
     client.accept(limits={"session_window": 0})
