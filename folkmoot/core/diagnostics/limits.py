@@ -246,4 +246,5 @@ class LimitWarning(TraceEvent):
     unix_s: float
 
     def __str__(self) -> str:
-        return printable(f"{describe(self.reading, self.unix_s)}. {remedy_for(self.reading)}")
+        text = f"{describe(self.reading, self.unix_s)}. {remedy_for(self.reading)}"
+        return printable(text, keep="\\")  # the names are quoted, with their backslashes escaped

@@ -200,6 +200,15 @@ def test_an_idle_server_logs_each_warning_once_a_day(site):
     assert for_bug_reports.events[0][1] == "token of a client: expires in 5 days"
 
 
+def test_a_warning_escapes_a_name_once(site):
+    site.issue("old", 5)
+    Caller(site.world, token="old")
+    site.world.members.run(limit_survey.LOG_INTERVAL_S + 3)
+    (event,) = site.member.events(LimitWarning)
+    warning = LimitWarning(event.reading | {"prefix": "a\\b\x1b"}, 0.0)
+    assert r"top prefix 'a\\b\x1b'" in str(warning)
+
+
 @pytest.mark.parametrize(
     ("pattern", "prefix"),
     [
