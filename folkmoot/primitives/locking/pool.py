@@ -22,7 +22,7 @@ import anyio
 from folkmoot.client.session.resources import check_name
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import refuses_with
-from folkmoot.core.errors import LimitExceeded, PermissionDenied, UsageError
+from folkmoot.core.errors import LimitExceeded, PermissionDenied, ResourceDeleted, UsageError
 from folkmoot.core.protocol.joint_fence import GRANTS_MAX, JOINT_FENCE_LEVEL, JointFence
 from folkmoot.core.public_names import publish
 from folkmoot.core.types import Duration, integer, plain_scalar
@@ -280,7 +280,7 @@ class Pool(Proxy, Generic[V]):
         )
         try:
             granted, token = await request.obtain()
-        except PermissionDenied as error:
+        except (PermissionDenied, ResourceDeleted) as error:
             raise self._for_whole_pool(error) from None
         return SlotGrant(cast("Mapping[V, Claim]", granted), token)
 
@@ -292,7 +292,10 @@ class Pool(Proxy, Generic[V]):
         return [self._by_name[name] for name in names if name in self._by_name]
 
     def _for_whole_pool(self, error: Exception) -> Exception:
-        """Make the remedy for a missing right name the pool, which covers all of its locks."""
+        """Replace a remedy for one of the pool's locks with the remedy for the pool."""
+        if isinstance(error, ResourceDeleted):
+            text = f"a lock of the pool {self.name!r} was deleted: call cluster.pool() again"
+            return ResourceDeleted(f"{text} for a new pool object", error.data)
         found = re.fullmatch(r"(.*`folkmoot access allow \S+) .+ (\w+`)", str(error))
         if not isinstance(error, PermissionDenied) or not found:
             return error

@@ -39,6 +39,21 @@ async def start(tasks, *call):
     await anyio.sleep(0.1)
 
 
+@pytest.mark.parametrize("lock", ["gpus/turn", "gpus/slots/a"])
+async def test_a_deleted_lock_is_reported_with_the_remedy_for_the_pool(cluster, lock):
+    pool = cluster.pool("gpus", GPUS)
+    await use(pool, 1, [], "first", seconds=0)
+    await cluster.delete(lock)
+    remedy = r"a lock of the pool 'gpus' was deleted: call cluster\.pool\(\) again"
+    with pytest.raises(folkmoot.ResourceDeleted, match=remedy):
+        await use(pool, 1, [], "second", seconds=0)
+    if "/slots/" in lock:
+        with pytest.raises(folkmoot.ResourceDeleted, match=remedy):
+            await pool.describe()
+    async with cluster.pool("gpus", GPUS).hold(3) as held:
+        assert held.slots == ("a", "b", "c")
+
+
 async def test_grant_names_its_slots_and_describe_names_their_holders(cluster):
     pool = cluster.pool("ports", (port for port in range(8000, 8004)))
     async with pool.hold(label="web") as one, pool.hold(2) as two:
