@@ -25,7 +25,7 @@ ROOT = Path(__file__).parents[1]
 SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
 OUTPUTS = ROOT / "benchmarks" / "results" / "checks"
 COMMANDS = {
-    "sim": "-m tests.search.sim --first 63000000 --seeds 1000",
+    "sim": "-m tests.search.sim --first 64000000 --seeds 1000",
     "disks": "-m tests.search.sim --with small-disks --first 826000 --seeds 15",
     "leases": "-m tests.search.sim --with leases --first 704000 --seeds 40",
     "one-host": "-m tests.search.sim --with one-host --first 9614000 --seeds 100",
