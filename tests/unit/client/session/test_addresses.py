@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from folkmoot.client.session.addresses import NEVER, Addresses, Peer
-from folkmoot.core.config import ClientConfig
+from folkmoot.core.config import ClientConfig, TlsConfig
 from folkmoot.core.errors import PermissionDenied, RemoteProtocolError
 from tests.support.core.session_parts import addresses_of, served, welcome
 
@@ -435,3 +435,21 @@ def test_a_silent_advertised_address_does_not_come_twice_in_a_round():
     addresses.begin_search(served(addresses, members=list("xyz")), 10.0, 0.0)
     addresses.begin_search(Peer(9, "y"), 20.0, 0.0)
     assert fail(addresses, 3) == "azy"
+
+
+def test_a_denial_is_forgotten_once_a_server_serves_the_client():
+    addresses = addresses_of("ab")
+    addresses.refused(addresses.next(), PermissionDenied("the token has expired"))
+    assert "the token has expired" in addresses.last_denial
+    served(addresses)
+    assert addresses.last_denial == ""
+
+
+def test_only_a_growing_tls_fleet_counts_as_starting():
+    addresses = addresses_of(tls=TlsConfig(directory="certs"))
+    addresses.update_sessions(1024, 100.0)
+    starting_until = addresses.starting_until
+    addresses.update_sessions(1024, 200.0)
+    assert addresses.starting_until == starting_until > 100.0
+    addresses.update_sessions(2048, 300.0)
+    assert addresses.starting_until > 300.0

@@ -13,6 +13,7 @@ import pytest
 
 from folkmoot.client.session.addresses import NEVER, Addresses, Peer
 from folkmoot.client.session.queries import AdminRequest
+from folkmoot.client.session.renewal import Credential
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
@@ -949,3 +950,15 @@ def test_a_server_of_too_old_a_release_is_refused_with_the_remedy():
     client.hear([(FrameType.WELCOME, 0, pack([PROTOCOL_VERSION, CLUSTER, 1, 1, "", {}]))])
     client.turn()
     assert "runs a release before 0.10.0" in "".join(client.disconnects)
+
+
+@pytest.mark.parametrize(("identity", "is_accepted"), [("client/ann", True), ("client/bob", False)])
+def test_a_token_file_must_keep_the_identity_of_its_first_token(identity, is_accepted):
+    client = Driver()
+    client.core.connector.renewal.follow(lambda: Credential("token"))
+    client.ready(limits={"identity": "client/ann"})
+    client.lose()
+    client.wait_for_attempt()
+    client.accept(limits={"identity": identity})
+    assert client.core.connector.is_welcomed is is_accepted
+    assert any("client/bob" in reason for reason in client.disconnects) is not is_accepted

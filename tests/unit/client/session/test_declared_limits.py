@@ -4,7 +4,9 @@ import anyio
 import pytest
 
 from folkmoot.client.client import Client
+from folkmoot.client.session.declared_limits import DeclaredLimits
 from folkmoot.core.errors import CommandError
+from folkmoot.core.protocol.codec import pack
 from tests.support.core.clients import counter, world
 from tests.support.core.lone_node import in_memory
 
@@ -78,3 +80,17 @@ async def test_a_stored_limit_is_lent_again_after_an_idle_resource_was_removed()
         plain = client.resource("s", "semaphore")
         tokens = [await plain.command("acquire", request, 0) for request in (2, 3, 4)]
         assert [bool(token) for token in tokens] == [True, True, False]
+
+
+class Handle:
+    pass
+
+
+@pytest.mark.parametrize(("highs", "lent"), [([3, 3], {}), ([3, 5, 3], {"high": 3})])
+def test_a_repeated_limit_is_lent_again_only_if_another_came_between(highs, lent):
+    limits, handles = DeclaredLimits("counter"), [Handle() for _ in highs]
+    for handle, high in zip(handles[:-1], highs, strict=False):
+        limits.declare(handle, {"high": high})
+        limits.storing({"high": high}, pack("add"))()
+    limits.declare(handles[-1], {"high": highs[-1]})
+    assert limits.added_to({}) == lent

@@ -7,11 +7,12 @@ import pytest
 from folkmoot.client.session.events import BROKEN, DELETED, Event, EventChain, end_of_resource
 from folkmoot.client.session.resources import Target, Targets
 from folkmoot.core.errors import RemoteProtocolError, ResourceBroken, ResourceDeleted
-from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.client_frames import COMPLETE, DIRECTORY, FrameType
 from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
+from tests.support.core.client_driver import client_with_target
 
 TICK = pack([5, "tick", None])
 
@@ -90,3 +91,10 @@ def test_only_the_directory_ends_a_lease(source: int, count: int) -> None:
 def test_malformed_directory_events_are_refused(kind: str, payload: object) -> None:
     with pytest.raises(RemoteProtocolError):
         chain_with_target()[0].receive([[10, 0, [pack([DIRECTORY, kind, payload])]]], [])
+
+
+@pytest.mark.parametrize(("flags", "complete"), [(0, 0), (COMPLETE, 31)])
+def test_only_a_marked_frame_completes_the_events_up_to_its_last_index(flags, complete):
+    client, _ = client_with_target()
+    client.hear([(FrameType.EVENTS, flags, pack([[[30, 0, [TICK]], [31, 30, [TICK]]]]))])
+    assert client.core.traffic.events.complete == complete

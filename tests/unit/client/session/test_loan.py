@@ -13,10 +13,12 @@ from folkmoot.client.session.loan import (
     SessionLoan,
     is_idle,
 )
+from folkmoot.client.session.loan_grants import LentClaim
 from folkmoot.client.session.loan_transactions import LentTransaction
 from folkmoot.client.session.pipeline import Command
 from folkmoot.client.session.queries import AdminRequest, Query
 from folkmoot.core.protocol.client_frames import PARTS_MIN, FrameType, encode
+from folkmoot.core.protocol.codec import pack
 from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecClaim
 from folkmoot.core.protocol.frame import encode_frame
 from folkmoot.core.types import Consistency
@@ -357,3 +359,15 @@ def test_a_transaction_with_new_arguments_needs_the_event_loop():
     command.arguments = {"high": 3}
     with pytest.raises(NeedsLoop):
         lent_transaction(client, command)
+
+
+def test_a_grant_that_a_borrower_accepts_advances_the_chain_of_events():
+    client, target = prepare("lock", is_open=True, dropped=0)
+    loan = SessionLoan(client.core)
+    request = LentClaim(loan, loan.start, Command(target, "acquire", (1,)))
+    assert request.accept(encode(FrameType.RESULTS, request.sequence, INDEX, [0], None))
+    frame = encode(FrameType.EVENTS, [[INDEX + 1, 0, [pack([9, "grant", [1, 77, None]])]]])
+    assert request.accept_grant(frame, key=2) is None
+    assert request.accept_grant(frame, key=1) == (INDEX + 1, [1, 77, None])
+    commit(loan, request)
+    assert (client.core.traffic.events.last, client.core.traffic.seen_index) == (INDEX + 1,) * 2

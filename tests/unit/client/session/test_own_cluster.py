@@ -348,3 +348,11 @@ def test_the_expected_name_can_be_waived() -> None:
         cluster.check_name("a", "test", is_check=False)
     cluster.accept_any_name()
     cluster.check_name("a", "test", is_check=False)
+
+
+def test_given_addresses_count_as_rejoining_until_the_recovered_cluster_names_them():
+    cluster = met("abc", "b", "c")
+    assert (cluster.recoveries, cluster.rejoining) == (0, set())
+    cluster.welcomed("a", OTHER, [CLUSTER], is_check=False)
+    cluster.advertised("a", "b")
+    assert (cluster.recoveries, cluster.rejoining) == (1, {"c"})

@@ -396,3 +396,10 @@ def test_probes_follow_slow_answers_at_intervals_and_end_with_the_connection():
     assert due == [False, False, True, False, True]
     pipeline.bound(0.0)
     assert not pipeline.is_probe_due
+
+
+@pytest.mark.parametrize(("has_marker", "frames"), [(True, ["ma"]), (False, ["a"])])
+def test_a_write_is_sent_behind_the_marker_of_its_idempotency_key(has_marker, frames):
+    pipeline = pipeline_of()
+    pipeline.marker_for = lambda _: commands("m")[0] if has_marker else None
+    assert send(pipeline, "a") == frames

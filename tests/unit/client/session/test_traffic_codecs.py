@@ -11,10 +11,12 @@ from folkmoot.core.protocol.codec_record import (
     DEFAULT_CODEC,
     CodecClaim,
     CodecMismatch,
+    claim_in,
     encode_refusal,
 )
 from folkmoot.core.types import Consistency
 from tests.support.core.client_driver import Driver
+from tests.support.core.session_parts import Withdraw
 
 LIMITS = {CODEC_KEY: 1, "frame_bytes_max": 4096}
 
@@ -150,3 +152,18 @@ def test_a_read_by_name_returns_its_value_and_learns_the_record(client, target):
             client.core.reads.answer(1, 30, [malformed], None, [])
     client.receive(FrameType.READ_RESULTS, 1, 30, [[3, "json"]], None)
     assert (query.value, target.codec.record) == (3, "json")
+
+
+@pytest.mark.parametrize(("kind", "is_pinned"), [(Command, True), (Withdraw, False)])
+def test_a_resent_write_with_new_arguments_stays_bound_to_its_resource(client, kind, is_pinned):
+    target = client.opened()
+    command = kind(target, "add", (1,))
+    command.arguments = {"high": 3}
+    send(client, command)
+    client.lose()
+    client.wait_for_attempt()
+    client.accept(limits=LIMITS)
+    client.session(sequence=1)
+    ((reference, _, _),) = operations(client)
+    config = reference[3]
+    assert (CODEC_KEY in config and claim_in(config).resource_id == target.id) is is_pinned

@@ -197,3 +197,9 @@ def test_a_new_leader_continues_log_time_from_its_time_origin() -> None:
     core.now, core.raft.state.time_origin = 16.0, TimeOrigin(term=1, clock_s=12.0)
     core.lead()
     assert core.raft.log_time == 4000
+
+
+def test_a_new_leader_counts_only_its_first_entry_as_uncommitted() -> None:
+    core = Single()
+    (first,) = to(2, core.lead(), Append)
+    assert core.raft.uncommitted_bytes == len(first.batches[0].data)

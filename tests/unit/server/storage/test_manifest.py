@@ -74,3 +74,13 @@ def test_a_loaded_manifest_survives_a_power_cut() -> None:
 def test_only_an_earlier_version_is_outdated() -> None:
     disks = [FaultyFiles({manifest.NAME: forged(version, b"")}) for version in (2, 3)]
     assert [manifest.is_outdated(files) for files in disks] == [True, False]
+
+
+def test_a_valid_replacement_is_offered_as_a_repair_only_if_the_manifest_is_missing():
+    files = FaultyFiles()
+    files.create(manifest.NEW_NAME)
+    files.write(manifest.NEW_NAME, 0, encode_manifest(EMPTY))
+    with pytest.raises(StorageCorrupt, match="is missing, but its replacement"):
+        manifest.check_not_half_replaced(files)
+    files.create(manifest.NAME)
+    manifest.check_not_half_replaced(files)

@@ -15,6 +15,7 @@ from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.types import NodeId
+from folkmoot.runtime.data_layout import NEW_SEGMENT
 from folkmoot.server.storage import recovery
 from folkmoot.server.storage.log.segment import (
     HEADER_BYTES,
@@ -340,3 +341,10 @@ def test_a_start_drops_retained_log_that_is_too_large(excess_bytes, is_dropped, 
     open_log(files)
     expected = (active,) if is_dropped else (*retained, active)
     assert manifest.load_manifest(files).segments == expected
+
+
+def test_a_segment_that_was_being_prepared_is_removed():
+    files = joined()
+    files.create(NEW_SEGMENT, 100)
+    recovery.open_directory(files, SMALL, MEMBER)
+    assert NEW_SEGMENT not in files.contents()

@@ -163,3 +163,15 @@ def test_preallocation_stops_and_frees_its_space_when_the_disk_is_full() -> None
     assert (coming.allocated_bytes, coming.is_wanted) == (MIB, True)
     coming.step()
     assert (coming.allocated_bytes, coming.is_wanted, files.list(SUBDIR)) == (0, False, [])
+
+
+@pytest.mark.parametrize(("log_time", "expected"), [(10, None), (11, 1), (21, 2), (99, 3)])
+def test_a_trim_drops_each_sealed_segment_that_has_expired(log_time, expected):
+    log = segmented(FaultyFiles(), Counters())
+    for index in range(1, 5):
+        log.roll()
+        log.append([batch(index)], HardState(1))
+        log.flush()
+    log.manifest = attrs.evolve(log.manifest, compaction=log.segments[2].point)
+    log.expire(log_time)
+    assert log.trim_target(MIB, MIB, None) == expected
