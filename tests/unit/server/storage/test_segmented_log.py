@@ -32,6 +32,17 @@ def segmented(files: FaultyFiles, counters: Counters) -> SegmentedLog:
     return SegmentedLog(files, SMALL, opened.manifest, opened.segments, counters)
 
 
+def compacted_to_third_of_four() -> SegmentedLog:
+    """Return a log of four segments with one batch each, of which a snapshot covers three."""
+    log = segmented(FaultyFiles(), Counters())
+    for index in range(1, 5):
+        log.roll()
+        log.append([batch(index)], HardState(1))
+        log.flush()
+    log.manifest = attrs.evolve(log.manifest, compaction=log.segments[2].point)
+    return log
+
+
 def test_a_seal_makes_all_durable_and_gives_the_handle_back() -> None:
     files = Watched()
     log = Log(files)
@@ -124,12 +135,7 @@ ONE = HEADER_BYTES + RECORD
 def test_a_trim_keeps_just_what_is_asked_for(
     keep_bytes: int, keep_bytes_max: int, needed: int | None, expected: int | None
 ) -> None:
-    log = segmented(FaultyFiles(), Counters())
-    for index in range(1, 5):
-        log.roll()
-        log.append([batch(index)], HardState(1))
-        log.flush()
-    log.manifest = attrs.evolve(log.manifest, compaction=log.segments[2].point)
+    log = compacted_to_third_of_four()
     assert log.trim_target(keep_bytes, keep_bytes_max, needed) == expected
 
 
@@ -167,11 +173,6 @@ def test_preallocation_stops_and_frees_its_space_when_the_disk_is_full() -> None
 
 @pytest.mark.parametrize(("log_time", "expected"), [(10, None), (11, 1), (21, 2), (99, 3)])
 def test_a_trim_drops_each_sealed_segment_that_has_expired(log_time, expected):
-    log = segmented(FaultyFiles(), Counters())
-    for index in range(1, 5):
-        log.roll()
-        log.append([batch(index)], HardState(1))
-        log.flush()
-    log.manifest = attrs.evolve(log.manifest, compaction=log.segments[2].point)
+    log = compacted_to_third_of_four()
     log.expire(log_time)
     assert log.trim_target(MIB, MIB, None) == expected
