@@ -5,6 +5,7 @@ from typing import Any
 
 from fastapi import FastAPI, Request, Response
 from fastapi.middleware.cors import CORSMiddleware
+from fastapi.responses import JSONResponse
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp
 
@@ -78,12 +79,15 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
         title="Folkmoot",
         summary="Locks, elections, maps, queues and more over HTTP.",
         version=folkmoot.__version__,
-        docs_url=None,  # both pages load scripts from a CDN
-        redoc_url=None,
+        openapi_url=None,  # also disables FastAPI's own pages, which load scripts from a CDN
         redirect_slashes=False,
         routes=list(_ROUTES),
         exception_handlers=dict.fromkeys((Problem, HTTPException, Exception), _report),
     )
+
+    @api.get("/openapi.json", include_in_schema=False)
+    async def read_openapi() -> Response:
+        return JSONResponse(api.openapi())
 
     @api.get("/healthz", tags=["probes"], operation_id="check_health")
     async def check_health() -> dict[str, str]:
