@@ -86,5 +86,8 @@ def ask(url: str, method: str = "GET") -> dict[str, object] | None:
         with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=20) as got:
             found: dict[str, object] = json.load(got)
             return found
+    except urllib.error.HTTPError as response:
+        response.close()
+        return None
     except (urllib.error.URLError, ConnectionError, TimeoutError):
         return None
