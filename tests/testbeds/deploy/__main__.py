@@ -53,10 +53,12 @@ class Control(Deployment):
     """The operator's workstation."""
 
     def boot(self):
-        self.testbed("prepare", ROOT)
-        self.testbed("up", "control", ROOT)
-        archive = ["git", "archive", "--prefix=release/", "-o", SHARED / "release.tgz", LATEST]
+        release = TESTBED / "release.tgz"
+        archive = ["git", "archive", "--prefix=release/", "-o", release, LATEST]
         subprocess.run(archive, cwd=ROOT, check=True)
+        self.testbed("prepare", ROOT, release)  # the last release may have other dependencies
+        self.testbed("up", "control", ROOT)
+        shutil.move(release, SHARED)
         script = f"""{systemd.INSTALL_PACKAGE}
             ln -s /opt/folkmoot/bin/folkmoot /usr/local/bin
             cd /shared; tar -xf release.tgz

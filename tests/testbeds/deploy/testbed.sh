@@ -3,7 +3,7 @@
 #
 #   export TESTBED=DIRECTORY            holds everything that this script makes
 #   testbed.sh check                    lists what this machine lacks
-#   testbed.sh prepare SOURCE           installs the packages; the only step that uses the network
+#   testbed.sh prepare SOURCE...        installs the packages; the only step that uses the network
 #   testbed.sh up control SOURCE        the host "control", which the others need. All get a copy of SOURCE
 #   testbed.sh up docker                the host "docker", with the Dockerfile's base image
 #   testbed.sh up systemd               the hosts "one", "two" and "three" (also NAME.example)
@@ -96,12 +96,15 @@ prepare_host() {
 
 prepare_tools() { micromamba create --yes --quiet --prefix "$T/tools" --override-channels -c conda-forge $CONDA_PACKAGES; }
 
-prepare_wheels() { # SOURCE
+prepare_wheels() { # SOURCE...
+    local source
     rm -rf "$T/wheels"
-    python3 -m pip wheel --quiet --no-deps --wheel-dir "$T/wheels" "$1"
-    python3 -m pip download --quiet --python-version 3.13 --only-binary :all: --dest "$T/wheels" \
-        "$(echo "$T"/wheels/folkmoot-*.whl)[fast,gateway]" hatchling
-    rm "$T"/wheels/folkmoot-*.whl
+    for source; do
+        python3 -m pip wheel --quiet --no-deps --wheel-dir "$T/wheels" "$(realpath "$source")"
+        python3 -m pip download --quiet --python-version 3.13 --only-binary :all: --dest "$T/wheels" \
+            "$(echo "$T"/wheels/folkmoot-*.whl)[fast,gateway]" hatchling
+        rm "$T"/wheels/folkmoot-*.whl
+    done
 }
 
 once() { [ -e "$T/$1.done" ] || { "prepare_$1"; touch "$T/$1.done"; }; }
@@ -110,7 +113,7 @@ prepare() {
     local step
     mkdir -p "$T/images"
     trap wait EXIT
-    { once tools; prepare_wheels "$(realpath "$1")"; } &
+    { once tools; prepare_wheels "$@"; } &
     once base
     once host
     wait $!
