@@ -41,10 +41,15 @@ var (
 // encode is json.Marshal, but refuses strings in which that would replace bytes.
 func encode(value any) ([]byte, error) {
 	data, err := json.Marshal(value)
-	if bytes.Contains(data, []byte(`\ufffd`)) && hasInvalidText(reflect.ValueOf(value)) {
+	if hasReplacementCharacter(data) && hasInvalidText(reflect.ValueOf(value)) {
 		return nil, errNotUTF8
 	}
 	return data, err
+}
+
+// hasReplacementCharacter finds U+FFFD in JSON. Whether it is escaped depends on the version of Go.
+func hasReplacementCharacter(data []byte) bool {
+	return bytes.Contains(data, []byte(`\ufffd`)) || bytes.Contains(data, []byte("\ufffd"))
 }
 
 // decode is json.Unmarshal, but rounds no integer in an interface, and reads no tagged value as

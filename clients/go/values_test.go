@@ -29,6 +29,7 @@ func TestValuesAreWrittenBackUnchanged(t *testing.T) {
 		fails(t, err, errNotUTF8)
 	}
 	equal(t, string(must(encode(json.RawMessage(`"\ufffd"`)))), `"\ufffd"`)
+	equal(t, must(decode[string](must(encode("a\ufffdb")), "", 0)), "a\ufffdb")
 }
 
 func TestUndecodableValuesCanBeSkipped(t *testing.T) {
